@@ -116,7 +116,8 @@ func resultsOf(check Check, findings []Finding) (rows []messages.Finding, failed
 		}
 		switch {
 		case f.Risk:
-			row.Status, row.Waiver = messages.CheckFailed, strings.Join(f.Waivers(), " ")
+			row.Status = messages.CheckFailed
+			row.Waiver = strings.Join(f.Waivers(), " ")
 		case !failed && f.onlyInforms():
 			row.Status = messages.CheckOK
 		}

@@ -171,7 +171,8 @@ func CountRolledBack(byTopic map[string]int64) string {
 
 // addPoint widens the window to a point, because a failover loses what is newer.
 func (s *Summary) addPoint(p Point) {
-	s.KnownRPO, s.CompleteAt = max(s.KnownRPO, p.Age), Earliest(s.CompleteAt, p.At.UnixMilli())
+	s.KnownRPO = max(s.KnownRPO, p.Age)
+	s.CompleteAt = Earliest(s.CompleteAt, p.At.UnixMilli())
 	if p.Late {
 		s.Delay = cmp.Or(s.Delay, "the consistent point has not moved since "+timefmt.Time(p.At))
 	}
@@ -191,7 +192,8 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 		return nil
 	}
 	out := *r
-	out.Findings, out.Target = nil, r.Target.selected(match)
+	out.Findings = nil
+	out.Target = r.Target.selected(match)
 	out.Return = r.Return.selected(match)
 	out.Cycle = maps.Clone(r.Cycle)
 	maps.DeleteFunc(out.Cycle, func(topic string, _ cycle.Position) bool { return !match(topic) })

@@ -261,7 +261,8 @@ func (a adviser) duringOutage(f Finding) Situation {
 
 // atRisk adds the steps to s. lead is the finding that its sentence states, or nil.
 func (a adviser) atRisk(s Situation, lead *Finding) Situation {
-	s.Next, s.Otherwise = a.check(), a.retire()
+	s.Next = a.check()
+	s.Otherwise = a.retire()
 	all := []string{"--topics", cmp.Or(a.Selection, ".*")}
 	if lead == nil {
 		switch {

@@ -150,7 +150,8 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 		return p
 	}
 	p.TargetDelay = max(0, now.Sub(time.UnixMilli(c.CompleteAt))-p.RPO)
-	p.RPO, p.CompleteAt = p.RPO+p.TargetDelay, Earliest(p.CompleteAt, c.CompleteAt)
+	p.RPO += p.TargetDelay
+	p.CompleteAt = Earliest(p.CompleteAt, c.CompleteAt)
 	if p.RPO > limits.RPO {
 		worsen(CatchingUp, "the target is "+timefmt.Duration(p.RPO)+" behind")
 	}

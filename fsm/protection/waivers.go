@@ -28,12 +28,13 @@ const waiversShown = 5
 // Waivers returns the entries that would waive the finding, or none if that is not possible.
 func (f Finding) Waivers() (entries []string) {
 	names := slices.Concat(f.Topics, f.Groups, f.TransactionalIDs)
+	cannotListNames := len(names) == 0 || len(names) > waiversShown || f.Hidden > 0
 	switch {
 	case !f.Risk || !f.Kind.info().waivable:
 		return nil
 	case f.Event != "":
 		names = []string{f.Event}
-	case len(names) == 0 || len(names) > waiversShown || f.Hidden > 0 || slices.ContainsFunc(names, needsQuotes):
+	case cannotListNames || slices.ContainsFunc(names, needsQuotes):
 		return []string{string(f.Kind)}
 	}
 	for _, name := range names {

@@ -93,10 +93,14 @@ func (r ACLRules) Empty() bool { return len(r.rules) == 0 }
 // literally, without expanding wildcards or prefixes.
 func (r ACLRules) Match(a messages.ACL) bool {
 	for _, rule := range r.rules {
-		if (rule.kind == 0 || rule.kind == a.Type) && (rule.name == nil || rule.name.Match(a.Name)) &&
-			(rule.operation == 0 || rule.operation == a.Operation) &&
-			(rule.permission == 0 || rule.permission == a.Permission) &&
-			(rule.principal == nil || rule.principal.Match(a.Principal)) {
+		matchesType := rule.kind == 0 || rule.kind == a.Type
+		matchesOperation := rule.operation == 0 || rule.operation == a.Operation
+		matchesPermission := rule.permission == 0 || rule.permission == a.Permission
+		if !matchesType || !matchesOperation || !matchesPermission {
+			continue
+		}
+		matchesName := rule.name == nil || rule.name.Match(a.Name)
+		if matchesName && (rule.principal == nil || rule.principal.Match(a.Principal)) {
 			return true
 		}
 	}

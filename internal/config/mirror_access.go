@@ -31,8 +31,9 @@ func CheckNoKeyFiles(unprivileged string, mirror map[string]string) error {
 			"the nodes (%s)",
 			messages.ErrClusterNotAuthorized, unprivileged, MechanismIAM)
 	}
-	if unprivileged == "" || (mirror[SSLKeystoreLocation] == "" && login.Options["keyTab"] == "" &&
-		login.Options[SSLKeystoreLocation] == "") {
+	usesKeyFile := mirror[SSLKeystoreLocation] != "" || login.Options["keyTab"] != "" ||
+		login.Options[SSLKeystoreLocation] != ""
+	if unprivileged == "" || !usesKeyFile {
 		return nil
 	}
 	return fmt.Errorf("%w: %s needs ALTER on the cluster to set up a connection with a key file of the nodes "+

@@ -70,9 +70,10 @@ func criticalNearMiss(name string) string {
 	prefixed := suggest.Closest(first, []string{"listener", "admin", "plain", "scram", "oauthbearer"}) != ""
 	for rest, more := typed, true; more; _, rest, more = strings.Cut(rest, ".") {
 		key := known[suggest.Closest(rest, candidates)]
-		if i := slices.IndexFunc(candidates, func(c string) bool {
+		i := slices.IndexFunc(candidates, func(c string) bool {
 			return criticalKeys[known[c]] && differByLastWord(rest, c)
-		}); key == "" && i >= 0 {
+		})
+		if key == "" && i >= 0 {
 			key = known[candidates[i]]
 		}
 		switch {

@@ -64,7 +64,8 @@ func (c *Core) With(fields []zap.Field) zapcore.Core {
 
 // Check implements [zapcore.Core].
 func (c *Core) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if (e.Level == zap.WarnLevel || e.Level == zap.ErrorLevel) && c.Enabled(e.Level) && !c.Enabled(zap.DebugLevel) {
+	isProblem := e.Level == zap.WarnLevel || e.Level == zap.ErrorLevel
+	if isProblem && c.Enabled(e.Level) && !c.Enabled(zap.DebugLevel) {
 		return checked.AddCore(e, c)
 	}
 	return c.Core.Check(e, checked)

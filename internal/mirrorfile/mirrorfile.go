@@ -235,7 +235,8 @@ func (p *parser) value(key string, n *yaml.Node) value {
 	// The error quotes nothing from the node, which may be a secret that was pasted here.
 	before := len(p.errs)
 	v = p.reference(n)
-	if v.file == "" && v.env == "" && !v.keep && len(p.errs) == before {
+	hasReference := v.file != "" || v.env != "" || v.keep
+	if !hasReference && len(p.errs) == before {
 		p.failf(n, "%s is a secret, so it must be {%s: PATH}, {%s: VARIABLE} or {%s: true}",
 			key, keyFile, keyEnv, keyKeep)
 	}

@@ -70,7 +70,8 @@ func (w *Watcher) poll(ctx context.Context) {
 	applied := declarations{}
 	problems := map[string]string{}
 	report := func(mirror string, err error) {
-		if problems[mirror] = err.Error(); problems[mirror] != w.problems[mirror] && ctx.Err() == nil {
+		problems[mirror] = err.Error()
+		if problems[mirror] != w.problems[mirror] && ctx.Err() == nil {
 			w.Log.Error("cannot apply the mirrors file; the stored settings remain in effect",
 				zap.String(messages.FieldMirror, mirror), zap.Error(err))
 		}
@@ -157,13 +158,14 @@ func (w *Watcher) pollTarget(ctx context.Context, m Mirror, exists bool) error {
 		w.targets = map[string]watchedTarget{}
 	}
 	dryRun := request != nil && !w.IsController()
+	isDone := t.err == nil && (dryRun || !t.dryRun)
 	switch {
 	case !reflect.DeepEqual(request, t.request):
 		w.targets[m.Name] = watchedTarget{request: request}
 		return err
 	case request == nil || !exists:
 		return err
-	case !t.triedAt.IsZero() && ((t.err == nil && (dryRun || !t.dryRun)) || w.Clock.Now().Sub(t.triedAt) < targetRetry):
+	case !t.triedAt.IsZero() && (isDone || w.Clock.Now().Sub(t.triedAt) < targetRetry):
 		return t.err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, applyTimeout, messages.ErrTimedOut)

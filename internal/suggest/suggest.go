@@ -13,7 +13,9 @@ func Closest(word string, candidates []string) string {
 		if len(word) > len(c)+limit {
 			continue // too different, and a very long word would be slow to compare
 		}
-		if d := levenshtein.ComputeDistance(word, c); d < limit || (d == limit && (best == "" || c < best)) {
+		d := levenshtein.ComputeDistance(word, c)
+		winsTie := d == limit && (best == "" || c < best)
+		if d < limit || winsTie {
 			best = c
 			limit = d
 		}

@@ -138,9 +138,10 @@ func checkIterations(der []byte, depth int) error {
 		if err != nil {
 			return nil //nolint:nilerr // an OCTET STRING need not contain DER, and the parser reports real errors
 		}
+		isInteger := v.Class == asn1.ClassUniversal && v.Tag == asn1.TagInteger
+		followsSalt := before.Class == asn1.ClassUniversal && before.Tag == asn1.TagOctetString
 		switch {
-		case v.Class == asn1.ClassUniversal && v.Tag == asn1.TagInteger && before.Class == asn1.ClassUniversal &&
-			before.Tag == asn1.TagOctetString:
+		case isInteger && followsSalt:
 			var n int64
 			if _, err := asn1.Unmarshal(v.FullBytes, &n); err != nil || n > iterationsMax {
 				return ErrIterations

@@ -124,8 +124,8 @@ func checkEncryption(der []byte) error {
 		if _, err := asn1.Unmarshal(parameters, &p); err != nil {
 			return ErrBadPair
 		}
-		if p.Cost < 2 || p.R < 1 || p.Lanes < 1 || p.Lanes > scryptLanesMax || p.R > scryptBytesMax/128 ||
-			p.Cost > scryptBytesMax/128/p.R {
+		isWellFormed := p.Cost >= 2 && p.R >= 1 && p.Lanes >= 1
+		if !isWellFormed || p.Lanes > scryptLanesMax || p.R > scryptBytesMax/128 || p.Cost > scryptBytesMax/128/p.R {
 			return fmt.Errorf("%w: scrypt with N=%d, r=%d, p=%d is too expensive", ErrKeyForm, p.Cost, p.R, p.Lanes)
 		}
 	default:
