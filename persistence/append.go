@@ -220,9 +220,11 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 			size = size + int64(hs[i+1].Size())
 			last = hs[i+1].LastOffset()
 		}
-		roll := (i == 0 && full) || at.size+size > limit ||
-			(at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis)
-		if (roll && at.size > 0) || (last-at.seg.base > math.MaxInt32 && at.seg.base < at.next) {
+		isTooLarge := at.size+size > limit
+		isTooOld := at.firstTS >= 0 && h.MaxTimestamp-at.firstTS > cfg.SegmentMillis
+		roll := (i == 0 && full) || isTooLarge || isTooOld
+		offsetOverflows := last-at.seg.base > math.MaxInt32 && at.seg.base < at.next
+		if (roll && at.size > 0) || offsetOverflows {
 			at.seg = newEmptySegment(w.files.dir, at.next)
 			at.size = 0
 			runs = append(runs, segmentWrite{seg: at.seg, created: true, from: pos})
@@ -230,7 +232,9 @@ func (w *logWriter) planSegmentWrites(hs []batch.Header, total int, cfg Config) 
 		if at.size == 0 || at.firstTS < 0 {
 			at.firstTS = h.MaxTimestamp
 		}
-		at.size, at.next, pos = at.size+int64(h.Size()), h.LastOffset()+1, pos+h.Size()
+		at.size += int64(h.Size())
+		at.next = h.LastOffset() + 1
+		pos += h.Size()
 		r := &runs[len(runs)-1]
 		r.to = pos
 		r.batches = r.batches + 1

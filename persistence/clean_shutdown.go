@@ -136,8 +136,9 @@ func encodeSummaries(entries [][]byte) []byte {
 func decodeSummaries(b []byte) [][]byte {
 	be := binary.BigEndian
 	n := len(b) - 4
-	if n < cleanShutdownHeader || string(b[:4]) != cleanShutdownMagic || be.Uint16(b[4:]) != cleanShutdownVersion ||
-		crc32.Checksum(b[:n], castagnoli) != be.Uint32(b[n:]) {
+	hasKnownHeader := n >= cleanShutdownHeader && string(b[:4]) == cleanShutdownMagic &&
+		be.Uint16(b[4:]) == cleanShutdownVersion
+	if !hasKnownHeader || crc32.Checksum(b[:n], castagnoli) != be.Uint32(b[n:]) {
 		return nil
 	}
 	count := int(be.Uint32(b[6:]))

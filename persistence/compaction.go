@@ -114,7 +114,8 @@ func (c *cleaner) run() (Compaction, error) {
 		plan, err := c.planCompaction()
 		done := plan.result
 		more := false
-		if err == nil && (plan.due || total.Passes > 0) && plan.from < plan.bound {
+		isDue := plan.due || total.Passes > 0
+		if err == nil && isDue && plan.from < plan.bound {
 			done, more, err = c.compactOnce(plan)
 		}
 		if err != nil && c.changedSince(plan) {

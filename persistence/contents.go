@@ -130,7 +130,9 @@ func (c *logContents) view(s *segment) (segView, error) {
 
 func (c *logContents) viewLocked(s *segment) segView {
 	v := s.view(c.files.cache)
-	v.version, v.epochs, v.logStart = c.version, c.epochs, c.start.Load()
+	v.version = c.version
+	v.epochs = c.epochs
+	v.logStart = c.start.Load()
 	return v
 }
 

@@ -130,7 +130,8 @@ func decodeEpochs(name string, data []byte) ([]EpochEntry, error) {
 		before, after, ok := bytes.Cut(line, []byte(" "))
 		epoch, err1 := strconv.ParseInt(string(before), 10, 32)
 		start, err2 := strconv.ParseInt(string(after), 10, 64)
-		if !ok || err1 != nil || err2 != nil || epoch < 0 || start < 0 {
+		isParsed := ok && err1 == nil && err2 == nil
+		if !isParsed || epoch < 0 || start < 0 {
 			return bad("malformed line")
 		}
 		e.Epoch = int32(epoch)

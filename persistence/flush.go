@@ -61,7 +61,8 @@ func (fl *logFlusher) sync(staged bool) error {
 	fl.contents.mu.RUnlock()
 	// Syncing the active segment is not enough if the log's directory, its metadata files or an older
 	// segment have unsynced changes. Do a full flush in that case.
-	if !fl.identitySynced || dirDirty || fl.set.unsynced || rolled {
+	hasUnsyncedMetadata := !fl.identitySynced || dirDirty || fl.set.unsynced
+	if hasUnsyncedMetadata || rolled {
 		if err := fl.flushLocked(flushAll, nil); err != nil || !staged {
 			return err
 		}
@@ -104,8 +105,9 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	flushed := active.segmentRecord
 	fl.contents.mu.RUnlock()
 	rp := fl.contents.recoveryPoint.Load()
-	if checkpoint != nil &&
-		(checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load()) {
+	isOutdated := checkpoint != nil &&
+		(checkpoint.version != version || checkpoint.seg != active || checkpoint.end < fl.contents.start.Load())
+	if isOutdated {
 		checkpoint = nil
 	}
 	if err := fl.syncIdentity(); err != nil {
@@ -115,7 +117,8 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 	if err != nil {
 		return fl.contents.failUnlessRetriable(err)
 	}
-	if kind != flushData && (end > rp || sealed) && flushed.size > 0 {
+	hasUnflushedData := (end > rp || sealed) && flushed.size > 0
+	if kind != flushData && hasUnflushedData {
 		if err := fl.files.syncCached(active.log); err != nil {
 			return fl.contents.markFailed(err)
 		}
@@ -145,8 +148,9 @@ func (fl *logFlusher) flushLocked(kind flushKind, checkpoint *indexCheckpoint) e
 			return fl.contents.markFailed(err)
 		}
 	}
-	if kind == flushData && indexed == saved && end-fl.set.recoveryPoint < 1<<16 &&
-		flushed.size-fl.set.active.size < manifestEveryBytes {
+	isManifestRecent := indexed == saved && end-fl.set.recoveryPoint < 1<<16 &&
+		flushed.size-fl.set.active.size < manifestEveryBytes
+	if kind == flushData && isManifestRecent {
 		return nil
 	}
 	return fl.contents.failUnlessRetriable(fl.set.note(func(m *manifest) {

@@ -43,7 +43,8 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 	if l.neverFlushed() && (clean == nil || clean.end == 0) {
 		return nil
 	}
-	l.lost, l.adopted = cause, l.has(acceptLossFile)
+	l.lost = cause
+	l.adopted = l.has(acceptLossFile)
 	bases := l.bases()
 	if len(bases) == 0 {
 		return nil
@@ -66,7 +67,8 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 		l.recoveryPoint = clean.end
 		l.active.next = clean.end
 	case l.adopted:
-		l.recoveryPoint, l.active = l.active.base, unflushedRecord(l.active.base)
+		l.recoveryPoint = l.active.base
+		l.active = unflushedRecord(l.active.base)
 	default:
 		l.setSegments(unflushed)
 	}
@@ -80,7 +82,8 @@ func (l *layout) listSurvivors(fsys FS, dir string, clean *logSummary, cause err
 func (l *layout) neverFlushed() bool {
 	return l.recoveryPoint == 0 && len(l.sealed) == 0 && !slices.ContainsFunc(l.names, func(name string) bool {
 		offset, suffix, ok := parseSegmentFileName(name)
-		return name == epochFile || (ok && (offset > 0 || suffix == snapshotSuffix))
+		isLaterFile := ok && (offset > 0 || suffix == snapshotSuffix)
+		return name == epochFile || isLaterFile
 	})
 }
 
@@ -115,8 +118,8 @@ func (l *layout) fileName(base int64) string {
 
 // isAsClosed reports whether the log is still as a clean shutdown left it, so that it needs no recovery.
 func (l *layout) isAsClosed(clean *logSummary) bool {
-	return clean != nil && l.file.sequence > 0 && clean.describes(&l.manifest) && l.logStart == clean.start &&
-		l.unfinished.kind == 0 && len(l.unlisted()) == 0 && !l.has(acceptLossFile)
+	matchesSummary := clean != nil && l.file.sequence > 0 && clean.describes(&l.manifest) && l.logStart == clean.start
+	return matchesSummary && l.unfinished.kind == 0 && len(l.unlisted()) == 0 && !l.has(acceptLossFile)
 }
 
 // parseSegmentFileName splits the name of a segment, an index or a producer snapshot.

@@ -147,7 +147,8 @@ func decodeManifest(file []byte, pos int) (m manifest, f manifestFile, ok bool) 
 	}
 	b = b[len(manifestMagic)+copy(m.key.TopicID[:], b[len(manifestMagic):]):]
 	for _, v := range f.numbers(&m) {
-		*v, b = int64(be.Uint64(b)), b[8:]
+		*v = int64(be.Uint64(b))
+		b = b[8:]
 	}
 	m.active = decodeSegmentRecord(b)
 	list := file[min(f.listPos, int64(len(file))):min(f.listPos+f.listLen, int64(len(file)))]

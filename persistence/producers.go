@@ -85,7 +85,8 @@ func (s *producerState) resume(h batch.Header) {
 	}
 	delete(s.entries, id)
 	if s.entries[h.ProducerID] == nil && isLater(p.lastBatch().LastSequence, h.BaseSequence) {
-		p.ProducerID, s.entries[h.ProducerID] = h.ProducerID, p
+		p.ProducerID = h.ProducerID
+		s.entries[h.ProducerID] = p
 	}
 }
 
@@ -178,7 +179,8 @@ func (s *producerState) applyPIDReset(h batch.Header) []AbortedTxn {
 	retired := map[int64]*ProducerEntry{}
 	for _, p := range s.entries {
 		p.ProducerID = batch.RetiredID(p.ProducerID)
-		if p.ProducerID != batch.NoProducer && p.CoordinatorEpoch < 0 && p.TxnFirstOffset < 0 && len(p.Batches) > 0 {
+		isIdempotent := p.ProducerID != batch.NoProducer && p.CoordinatorEpoch < 0 && p.TxnFirstOffset < 0
+		if isIdempotent && len(p.Batches) > 0 {
 			retired[p.ProducerID] = p
 		}
 	}

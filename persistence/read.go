@@ -88,8 +88,9 @@ func (r *logReader) readSegment(v segView, offset int64, maxBytes int, upTo int6
 	var first batch.Header
 	pos := int64(0)
 	hit := false
-	if h := r.hints[offset%hintSlots].Load(); h != nil && h.seg == v.seg && h.version == v.version &&
-		h.offset == offset {
+	h := r.hints[offset%hintSlots].Load()
+	isHintCurrent := h != nil && h.seg == v.seg && h.version == v.version
+	if isHintCurrent && h.offset == offset {
 		pos = h.pos
 		first, err = headerAt(f, v.log.path(), pos, v.size)
 		hit = err == nil && v.checkOffsets(first, boundary{next: offset}) == nil

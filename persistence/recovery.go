@@ -37,7 +37,9 @@ func (l *segmentLog) loadLayout(found *layout, clean *logSummary) (err error) {
 	r := newRecovery(&l.reader, found)
 	if found.isAsClosed(clean) {
 		if err = r.resume(clean); err == nil {
-			l.flusher.set, l.flusher.identitySynced, l.flusher.checkpointPos = r.set, !r.set.unsynced, clean.activeSize
+			l.flusher.set = r.set
+			l.flusher.identitySynced = !r.set.unsynced
+			l.flusher.checkpointPos = clean.activeSize
 			return nil
 		}
 		l.files.logger().Warn("cannot load the log from the state saved at shutdown; running crash recovery on it",
@@ -279,7 +281,8 @@ func (r *recovery) finish(from int64) error {
 	c.epochs.truncateStart(start)
 	r.changed = r.changed || from != end || flushed != end
 	// After a process crash, an index file may exist although its directory entry is not durable yet.
-	c.dirDirty, c.epochsDirty = true, r.changed || !r.found.has(epochFile)
+	c.dirDirty = true
+	c.epochsDirty = r.changed || !r.found.has(epochFile)
 	c.updateTotals()
 	c.mu.Unlock()
 	for _, name := range r.found.names {

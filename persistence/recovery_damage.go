@@ -83,7 +83,9 @@ func (r *recovery) inspectAdoptedSegments() error {
 			if h.BaseOffset < s.next {
 				return errStopScan
 			}
-			s.size, s.next, records = s.size+int64(h.Size()), h.LastOffset()+1, records+int64(h.Records)
+			s.size += int64(h.Size())
+			s.next = h.LastOffset() + 1
+			records += int64(h.Records)
 			return nil
 		})
 		r.files.dropFiles(s)
@@ -109,7 +111,8 @@ func (r *recovery) inspectAdoptedSegments() error {
 // would not, so a log that has no other replica fails to open instead.
 func (r *recovery) replaceMissingSegment(rec segmentRecord) error {
 	name := r.files.path(rec.base, logSuffix)
-	if rec.size == 0 && !r.set.isComplete(rec) && !r.found.neverFlushed() && !r.found.has(acceptLossFile) {
+	recordHidesLoss := rec.size == 0 && !r.set.isComplete(rec)
+	if recordHidesLoss && !r.found.neverFlushed() && !r.found.has(acceptLossFile) {
 		err := &CorruptError{File: name, Pos: -1, Offset: rec.base, Reason: "the file is missing"}
 		if !r.log.cfg.Replicated {
 			return fmt.Errorf("%w; %s", err, r.reader.remedy())
@@ -204,7 +207,8 @@ func (r *recovery) checkFlushed(from int64, at boundary) (retry bool, err error)
 			at = boundary{next: v.base}
 		}
 		_, found := r.reader.verifyBatches(v, at, v.size)
-		if found != nil || (!v.dense() && (at.pos < v.size || at.next < v.next)) {
+		hasRest := at.pos < v.size || at.next < v.next
+		if found != nil || (!v.dense() && hasRest) {
 			err = r.reader.verifyHeaders(v)
 		}
 		if v.seg.size < v.size {
@@ -340,7 +344,8 @@ func (r *recovery) salvage(v segView) (segmentRecord, error) {
 		if !trusted || v.checkOffsets(h, boundary{next: next}) != nil {
 			return ErrCorrupt
 		}
-		if err == nil && batch.CheckCRC(b) == nil && (v.hasExpectedEpoch(h) || len(v.epochs.entries) == 0) {
+		isIntact := err == nil && batch.CheckCRC(b) == nil
+		if isIntact && (v.hasExpectedEpoch(h) || len(v.epochs.entries) == 0) {
 			fillTo(next)
 			write(b)
 		}

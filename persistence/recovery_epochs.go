@@ -87,13 +87,16 @@ func (r *recovery) checkEpochs(entries []EpochEntry, replayOffset int64) error {
 		if i+1 < len(entries) {
 			next = entries[i+1].StartOffset
 		}
-		if (ok && h.BaseOffset >= next) || (!ok && e.StartOffset < r.set.cleanedTo) {
+		isSkipped := ok && h.BaseOffset >= next
+		isCleaned := !ok && e.StartOffset < r.set.cleanedTo
+		if isSkipped || isCleaned {
 			continue // compaction removed all batches of this epoch
 		}
 		if !ok && inside && len(entries) == 1 {
 			return nil // the log is empty, and only the epoch at its start remains
 		}
-		if !ok || h.LeaderEpoch != e.Epoch || (h.BaseOffset < e.StartOffset && !inside) {
+		beginsTooEarly := h.BaseOffset < e.StartOffset && !inside
+		if !ok || h.LeaderEpoch != e.Epoch || beginsTooEarly {
 			return bad(e)
 		}
 		if i > 0 && e.StartOffset > r.log.segs[0].base {

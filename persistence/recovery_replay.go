@@ -25,8 +25,7 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 		}
 		// A segment is rolled where it ends, so one that falls short has lost its unflushed end.
 		next := segs[i+1].base
-		if truncated || next > r.endMax ||
-			(max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base))) {
+		if truncated || next > r.endMax || r.hasLostEnd(s, next) {
 			r.files.logger().Warn("deleting unflushed segments that follow lost or corrupt data",
 				zap.Int("segments", len(segs)-i-1), zap.Int64("first_base_offset", next))
 			r.files.dropFiles(segs[i+1:]...)
@@ -41,6 +40,11 @@ func (r *recovery) replay(replayOffset int64, startPos boundary) error {
 		}
 		startPos = boundary{next: next}
 	}
+}
+
+// hasLostEnd reports whether an incomplete segment ends before next, the base offset of the following one.
+func (r *recovery) hasLostEnd(s *segment, next int64) bool {
+	return max(s.next, r.set.logStart) < next && !r.set.isComplete(r.set.find(s.base))
 }
 
 // sealSegment finishes the recovery of a segment that is not the last one. It writes the segment's
@@ -80,8 +84,9 @@ func (r *recovery) replaySegment(s *segment, from int64, at boundary) (truncated
 		if errors.Is(err, io.EOF) {
 			return false, r.rewriteSize(f, size)
 		}
-		if err == nil &&
-			(h.BaseOffset < s.next || h.LastOffset() < h.BaseOffset || h.LastOffset()-s.base > math.MaxInt32) {
+		hasValidOffsets := h.BaseOffset >= s.next && h.LastOffset() >= h.BaseOffset &&
+			h.LastOffset()-s.base <= math.MaxInt32
+		if err == nil && !hasValidOffsets {
 			err = &CorruptError{File: s.log.path(), Pos: pos, Offset: h.BaseOffset, Reason: "offsets out of order"}
 		}
 		if errors.Is(err, ErrCorrupt) {

@@ -69,7 +69,8 @@ func (l *segmentLog) renewLocked() error {
 	}
 	fresh := &logContents{files: &l.files, cfg: l.contents.config()}
 	r := newRecovery(&logReader{files: &l.files, contents: fresh}, found)
-	r.renew, r.endMax = l.loaded.Load(), before // a log that was never loaded gets the recovery of a start
+	r.renew = l.loaded.Load() // a log that was never loaded gets the recovery of a start
+	r.endMax = before
 	if err := r.run(); err != nil {
 		l.files.dropFiles(fresh.segs...)
 		return err

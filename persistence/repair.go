@@ -96,7 +96,7 @@ func (p *patch) repair(s *segment, source BatchSource) (err error) {
 	gapsVerified := !p.v.dense() && p.reader.verifyHeaders(p.v) == nil
 	for p.at.pos < p.v.size {
 		err := p.files.scanFile(p.v.log, p.at.pos, p.v.size, true, func(h batch.Header, _ int64, _ *scanner) error {
-			if !gapsVerified && (!p.v.dense() || firstCovered(h, p.v.base) != p.at.next || !p.v.hasExpectedEpoch(h)) {
+			if !gapsVerified && !p.isExpected(h) {
 				return ErrCorrupt
 			}
 			p.advance(h)
@@ -113,6 +113,11 @@ func (p *patch) repair(s *segment, source BatchSource) (err error) {
 		return ErrDifferentBatches
 	}
 	return p.apply(truncations)
+}
+
+// isExpected reports whether h has the next offset and the expected leader epoch, in a segment without gaps.
+func (p *patch) isExpected(h batch.Header) bool {
+	return p.v.dense() && firstCovered(h, p.v.base) == p.at.next && p.v.hasExpectedEpoch(h)
 }
 
 func (p *patch) advance(h batch.Header) {

@@ -225,7 +225,9 @@ func (s *offlineScan) readTail(name string) {
 	joined := false
 	_ = s.readFile(name, func(sc *scanner, h batch.Header, pos int64) error {
 		// Ignore the error: the batches before any damage are still usable.
-		if joined = joined || (pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch); joined {
+		continuesScan := pos == 0 && h.BaseOffset == s.end && h.LeaderEpoch >= s.last.LeaderEpoch
+		joined = joined || continuesScan
+		if joined {
 			return s.accept(sc, h, pos, math.MaxInt64)
 		}
 		joined = h == s.last
@@ -275,6 +277,8 @@ func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64
 	if batch.CheckCRC(s.buffer) != nil {
 		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "CRC mismatch"}
 	}
-	s.last, s.end, s.stopped = h, h.LastOffset()+1, !s.visit(h, s.buffer)
+	s.stopped = !s.visit(h, s.buffer)
+	s.last = h
+	s.end = h.LastOffset() + 1
 	return nil
 }

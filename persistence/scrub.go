@@ -61,7 +61,8 @@ func (m *Manager) Damaged() (damaged []messages.TopicPartition) {
 	for _, tp := range suspects {
 		m.scrub.suspects.Delete(tp) // delete before checking, so that damage reported during the check is not lost
 		l := m.openLog(tp)
-		if l == nil || !l.loaded.Load() || exists(m.fs, filepath.Join(l.files.dir, preservedDir)) || l.Damaged() {
+		isLoaded := l != nil && l.loaded.Load()
+		if !isLoaded || exists(m.fs, filepath.Join(l.files.dir, preservedDir)) || l.Damaged() {
 			m.scrub.suspects.Store(tp, nil)
 			damaged = append(damaged, tp)
 		}

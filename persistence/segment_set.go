@@ -58,7 +58,8 @@ const (
 // retires reports whether the last edit allows the files at the given offset to be deleted.
 func (m *manifest) retires(offset int64) bool {
 	c := m.unfinished
-	return c.kind == cleanupRestart || (c.from <= offset && offset < c.to && !m.lists(offset))
+	isInRange := c.from <= offset && offset < c.to
+	return c.kind == cleanupRestart || (isInRange && !m.lists(offset))
 }
 
 // commit durably applies edit to the manifest.
@@ -126,7 +127,8 @@ func (s *segmentSet) roll(seg *segment, afterGap bool) error {
 				m.active.next = seg.base
 				m.recoveryPoint = seg.base
 			}
-			m.sealed, m.active = m.segments(), unflushedRecord(seg.base)
+			m.sealed = m.segments()
+			m.active = unflushedRecord(seg.base)
 		})
 	}
 	if err != nil {
@@ -175,7 +177,8 @@ func (s *segmentSet) raiseLogStart(offset int64) error {
 // retireBelow raises the log start offset, and removes the segments before the one at firstBase.
 func (s *segmentSet) retireBelow(logStart, firstBase int64) error {
 	return s.commitEdit(cleanup{cleanupRetire, 0, firstBase}, func(m *manifest) {
-		m.logStart, m.sealed = logStart, m.sealed[m.countBelow(firstBase):]
+		m.logStart = logStart
+		m.sealed = m.sealed[m.countBelow(firstBase):]
 	})
 }
 
@@ -245,8 +248,8 @@ func (s *segmentSet) deleteRetired() error {
 	return s.files.removeWhere(func(name string) bool {
 		offset, suffix, ok := parseSegmentFileName(name)
 		// A truncation keeps the producer snapshots inside the part of the segment that remains.
-		if !ok || !s.retires(offset) ||
-			(suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next) {
+		isKeptSnapshot := suffix == snapshotSuffix && s.unfinished.kind == cleanupTruncate && offset <= s.active.next
+		if !ok || !s.retires(offset) || isKeptSnapshot {
 			return false
 		}
 		path := filepath.Join(s.files.dir, name)

@@ -71,7 +71,8 @@ func (c *logContents) findBatchBoundary(s *segment, offset int64) (boundary, err
 		if h.LastOffset() >= offset {
 			return errStopScan
 		}
-		b.pos, b.next = pos+int64(h.Size()), h.LastOffset()+1
+		b.pos = pos + int64(h.Size())
+		b.next = h.LastOffset() + 1
 		return nil
 	})
 	return b, err

@@ -39,8 +39,9 @@ func (v segView) readAbortedTxns() ([]AbortedTxn, error) {
 	last := v.base
 	for ; len(b) > 0; b = b[txnEntrySize:] {
 		t, err := decodeTxnEntry(b[:txnEntrySize])
-		if err != nil || t.LastOffset < last || t.LastOffset >= v.next || t.ProducerID < 0 ||
-			t.LastStableOffset < 0 || t.LastStableOffset > t.LastOffset+1 {
+		isInOrder := t.LastOffset >= last && t.LastOffset < v.next
+		hasValidStableOffset := t.LastStableOffset >= 0 && t.LastStableOffset <= t.LastOffset+1
+		if err != nil || !isInOrder || t.ProducerID < 0 || !hasValidStableOffset {
 			return nil, errBadTxnIndex
 		}
 		last = t.LastOffset

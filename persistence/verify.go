@@ -36,7 +36,8 @@ func (v segView) corrupt(pos, offset int64, reason string) error {
 // previous batch, which ends at the given boundary.
 func (v segView) checkOffsets(h batch.Header, at boundary) error {
 	gap := h.BaseOffset != at.next && firstCovered(h, v.base) != at.next
-	if h.BaseOffset < at.next || h.LastOffset() >= v.next || h.LastOffset() < 0 || (v.dense() && gap) {
+	isInRange := h.BaseOffset >= at.next && h.LastOffset() < v.next && h.LastOffset() >= 0
+	if !isInRange || (v.dense() && gap) {
 		return v.corrupt(at.pos, at.next,
 			fmt.Sprintf("the batch has the wrong offsets, %d to %d", h.BaseOffset, h.LastOffset()))
 	}

@@ -153,8 +153,8 @@ func (p *Pass) Filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 
 func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error) {
 	horizon, hasHorizon := h.DeleteHorizon()
-	horizonPassed := hasHorizon && p.o.NowMillis-p.o.DelayMillis >= horizon &&
-		(p.o.KeepDeletesFrom == nil || h.LastOffset() < *p.o.KeepDeletesFrom)
+	keepsDeletes := p.o.KeepDeletesFrom != nil && h.LastOffset() >= *p.o.KeepDeletesFrom
+	horizonPassed := hasHorizon && p.o.NowMillis-p.o.DelayMillis >= horizon && !keepsDeletes
 	txnIsEmpty := false
 	discard := false
 	if h.IsControl() {
@@ -179,7 +179,8 @@ func (p *Pass) filter(h batch.Header, b []byte, lastInPass bool) ([]byte, error)
 			if !h.IsControl() && !p.retainsRecord(r, horizonPassed) {
 				continue
 			}
-			setHorizon = setHorizon || (!h.IsControl() && r.Value == nil && r.Offset <= p.keys.newest)
+			isTombstone := !h.IsControl() && r.Value == nil
+			setHorizon = setHorizon || (isTombstone && r.Offset <= p.keys.newest)
 			p.records = append(p.records, r)
 		}
 	}

@@ -75,7 +75,8 @@ func (m *Map) find(h [2]uint64) *slot {
 		if s := &m.slots[i]; s.offset == 0 || s.hash == h {
 			return s
 		}
-		if i++; i == uint64(len(m.slots)) {
+		i++
+		if i == uint64(len(m.slots)) {
 			i = 0
 		}
 	}

@@ -56,7 +56,8 @@ func copyAfterCrash(n *node, loss Loss, rng *rand.Rand, seen map[*node]*node) *n
 	seen[n] = c
 	if n.dir {
 		names := n.survivingEntries(loss, rng)
-		c.names, c.durableName = make(map[string]*node), make(map[string]*node)
+		c.names = make(map[string]*node)
+		c.durableName = make(map[string]*node)
 		for _, name := range sortedNames(names) {
 			s := copyAfterCrash(names[name], loss, rng, seen)
 			c.names[name] = s

@@ -49,10 +49,14 @@ func (k *Keyed) Batch(logEnd int64) []byte {
 	case 0:
 		p.Attributes |= batch.AttrTransactional
 		k.open[pid] = true
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, k.reserveSequences(pid, n)
+		p.ProducerID = pid
+		p.ProducerEpoch = 0
+		p.BaseSequence = k.reserveSequences(pid, n)
 	case 1:
 		pid += 10
-		p.ProducerID, p.ProducerEpoch, p.BaseSequence = pid, 0, k.reserveSequences(pid, n)
+		p.ProducerID = pid
+		p.ProducerEpoch = 0
+		p.BaseSequence = k.reserveSequences(pid, n)
 	}
 	recs := make([]batch.Record, n)
 	for i := range recs {

@@ -285,11 +285,13 @@ type copiedConfigs map[string]bool
 // configs left.
 func (c *copiedConfigs) apply(configs map[string]map[string]string, r *wire.ConfigRecord) map[string]map[string]string {
 	if *c == nil {
-		*c, configs = copiedConfigs{}, maps.Collect(maps.All(configs))
+		*c = copiedConfigs{}
+		configs = maps.Collect(maps.All(configs))
 	}
 	m := configs[r.ResourceName]
 	if !(*c)[r.ResourceName] {
-		m, (*c)[r.ResourceName] = maps.Clone(m), true
+		m = maps.Clone(m)
+		(*c)[r.ResourceName] = true
 	}
 	if m = setOrDelete(m, r.Name, r.Value); len(m) == 0 {
 		delete(configs, r.ResourceName)

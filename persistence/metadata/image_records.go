@@ -165,7 +165,9 @@ func PartitionRecord(topic messages.TopicID, n int32, p Partition) *wire.Partiti
 		r.JoinedReplicas = int32s(p.Joined)
 	}
 	if p.Moving() {
-		r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
+		r.TargetReplicas = int32s(p.Target)
+		r.AddingReplicas = int32s(p.Adding)
+		r.FormerReplicas = int32s(p.Former)
 	}
 	return r
 }
@@ -178,7 +180,9 @@ func ReassignmentRecord(topic messages.TopicID, n int32, p Partition) *wire.Part
 	r.PartitionID = n
 	r.ManualPlacement = p.Manual
 	r.Replicas, r.Isr = int32s(p.Replicas), int32s(p.Established())
-	r.TargetReplicas, r.AddingReplicas, r.FormerReplicas = int32s(p.Target), int32s(p.Adding), int32s(p.Former)
+	r.TargetReplicas = int32s(p.Target)
+	r.AddingReplicas = int32s(p.Adding)
+	r.FormerReplicas = int32s(p.Former)
 	return r
 }
 

@@ -215,7 +215,9 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 		Started:       s.Started,
 	}
 	if s.Declared != nil {
-		r.Declared, r.DeclaredSource, r.DeclaredExclude = true, s.Declared.Source, s.Declared.Exclude
+		r.Declared = true
+		r.DeclaredSource = s.Declared.Source
+		r.DeclaredExclude = s.Declared.Exclude
 	}
 	r.FormerSource = s.FormerSource
 	r.SourceSince = s.SourceSince

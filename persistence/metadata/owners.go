@@ -43,7 +43,8 @@ func (i *Image) FollowACL(mirror string, c messages.ACLChange, newID func() mess
 	before := Ownership{Mirrors: stored.Mirrors, Via: stored.Via}
 	owners, stored.Via = followRoute(i, before, owners, mirror, c.Gone, c.Via)
 	// A mirror that merely joins the owners does not end a review.
-	if !c.Gone && len(owners) > 0 && stored.Review != c.Review && (!changed || c.Review != 0) {
+	changesReview := stored.Review != c.Review && (!changed || c.Review != 0)
+	if !c.Gone && len(owners) > 0 && changesReview {
 		stored.Review = c.Review
 		changed = true
 	}
@@ -76,7 +77,8 @@ func (i *Image) FollowSetting(ring *secrets.Ring, mirror string, c messages.Sett
 		after.Mirrors, after.Via = followRoute(i, before, after.Mirrors, mirror, false, c.Value.Via)
 		after.Kept = before.Kept && !slices.Contains(after.Mirrors, mirror)
 	}
-	if !write && slices.Equal(before.Mirrors, after.Mirrors) && before.Via == after.Via && before.Kept == after.Kept {
+	sameOwnership := slices.Equal(before.Mirrors, after.Mirrors) && before.Via == after.Via && before.Kept == after.Kept
+	if !write && sameOwnership {
 		return nil, false
 	}
 	return OwnersRecord(c.Setting, after), write

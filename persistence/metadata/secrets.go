@@ -85,7 +85,8 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 				var sealed string
 				sealed, err = ring.Seal(*r.Value,
 					configBinding(messages.ResourceType(r.ResourceType), r.ResourceName, r.Name))
-				c.Value, out[i] = &sealed, &c
+				c.Value = &sealed
+				out[i] = &c
 			}
 		case *wire.TargetSettingsRecord:
 			out[i], err = sealTargetSettings(ring, *r)
@@ -97,7 +98,9 @@ func Seal(ring *secrets.Ring, records []Record) ([]Record, error) {
 			if err == nil {
 				server, err = ring.Seal(string(r.ServerKey), scramBinding(u, scramServer, r.Salt, r.Iterations))
 			}
-			c.StoredKey, c.ServerKey, out[i] = []byte(stored), []byte(server), &c
+			c.StoredKey = []byte(stored)
+			c.ServerKey = []byte(server)
+			out[i] = &c
 		}
 		if err != nil {
 			return nil, err

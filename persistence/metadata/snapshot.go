@@ -77,7 +77,9 @@ func (s *snapshotter) wait() {
 func (s *Store) snapshotIfDue(ctx context.Context) {
 	n := s.opts.SnapshotRecords
 	b := s.opts.SnapshotBytes
-	due := (n > 0 && s.snap.records >= n) || (b > 0 && s.snap.bytes >= b)
+	enoughRecords := n > 0 && s.snap.records >= n
+	enoughBytes := b > 0 && s.snap.bytes >= b
+	due := enoughRecords || enoughBytes
 	if !due && !s.snap.purge {
 		return
 	}
@@ -311,8 +313,9 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 		if err != nil {
 			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: err.Error()}
 		}
+		isControlRecord := h.IsControl() && len(raw) == 1 && len(raw[0].Key) == 4
 		switch {
-		case h.IsControl() && len(raw) == 1 && len(raw[0].Key) == 4 && last != controlSnapshotFooter:
+		case isControlRecord && last != controlSnapshotFooter:
 			last = raw[0].Key[3]
 		case h.IsControl() || last != controlSnapshotHeader:
 			return nil, &persistence.CorruptError{

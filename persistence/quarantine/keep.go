@@ -124,7 +124,8 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 	if err := m.addTransactions(log, r.From, r.To); err != nil {
 		return err
 	}
-	m.Segments, m.Time = slices.Clone(m.Segments), s.opts.Clock.Now().UTC()
+	m.Segments = slices.Clone(m.Segments)
+	m.Time = s.opts.Clock.Now().UTC()
 	if len(m.Segments) == 0 && len(r.Reopened) > 0 {
 		if err := s.addReopened(m, log, r); err != nil {
 			return err

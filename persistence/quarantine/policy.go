@@ -37,8 +37,10 @@ type Policy struct {
 
 func (p Policy) keepsMoreThan(o Policy) bool {
 	// Converting to uint64 makes -1, which means unlimited, larger than every other limit.
-	return uint64(p.RetentionMillis) > uint64(o.RetentionMillis) ||
-		uint64(p.RetentionBytes) > uint64(o.RetentionBytes) || (!p.Compacts && o.Compacts)
+	keepsLonger := uint64(p.RetentionMillis) > uint64(o.RetentionMillis)
+	keepsMoreBytes := uint64(p.RetentionBytes) > uint64(o.RetentionBytes)
+	endsCompaction := !p.Compacts && o.Compacts
+	return keepsLonger || keepsMoreBytes || endsCompaction
 }
 
 // FirstKept returns the first offset below newLogStart that retention under p would not have

@@ -37,7 +37,8 @@ type Page struct {
 func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, err error) {
 	defer s.lockEntry(id)()
 	m, ok := s.getEntry(id)
-	if !ok || m.Topic != topic || at.Offset < m.StartOffset || at.Offset >= m.EndOffset {
+	exists := ok && m.Topic == topic
+	if !exists || at.Offset < m.StartOffset || at.Offset >= m.EndOffset {
 		return Page{}, fmt.Errorf("%w: offset %d of quarantine entry %q; it may have expired or been evicted",
 			messages.ErrResourceNotFound, at.Offset, id)
 	}
@@ -61,17 +62,20 @@ func (s *Store) Read(topic, id string, at Cursor, committedOnly bool) (_ Page, e
 			next.BaseOffset <= h.LastOffset() {
 			err = errors.New("offsets out of order")
 		}
-		if err == nil && (h.BaseOffset < 0 || (h.BaseOffset >= seg.To && end < seg.To)) {
+		isOutOfRange := h.BaseOffset < 0 || (h.BaseOffset >= seg.To && end < seg.To)
+		if err == nil && isOutOfRange {
 			err = errors.New("offset out of range")
 		}
 		if err != nil {
 			return Page{}, fmt.Errorf("read quarantine entry %s at byte %d of segment %d: %w: %w",
 				id, page.Next.Position, seg.From, persistence.ErrStorage, err)
 		}
-		if h.LastOffset() >= page.From && h.BaseOffset < page.To && (!committedOnly || m.isCommittedData(h)) {
+		isInPage := h.LastOffset() >= page.From && h.BaseOffset < page.To
+		if isInPage && (!committedOnly || m.isCommittedData(h)) {
 			page.Batches = append(page.Batches, b...)
 		}
-		page.Next.Position, end = page.Next.Position+int64(len(b)), h.LastOffset()+1
+		page.Next.Position += int64(len(b))
+		end = h.LastOffset() + 1
 	}
 	if page.Next.Position == seg.Size {
 		page.Next = Cursor{Offset: seg.To}

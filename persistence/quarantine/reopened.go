@@ -83,7 +83,9 @@ func readBatchesOf(log persistence.Log, from, to int64, first map[int64]int64) (
 		var h batch.Header
 		var b []byte
 		h, b, rest, err = batch.Next(rest)
-		if start, wanted := first[h.ProducerID]; err == nil && wanted && h.IsTransactional() && h.BaseOffset >= start {
+		start, wanted := first[h.ProducerID]
+		isInTransaction := wanted && h.IsTransactional() && h.BaseOffset >= start
+		if err == nil && isInTransaction {
 			selected = append(selected, b...)
 		}
 		next = h.LastOffset() + 1
@@ -113,7 +115,8 @@ func (s *Store) resolveReopened(log persistence.Log, id string) error {
 		isAborted := slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool {
 			return a.ProducerID == t.Producer && a.FirstOffset < t.To
 		})
-		if err == nil && !isAborted && log.LogStart() <= t.To && t.To < log.End() {
+		hasNoAbort := err == nil && !isAborted
+		if hasNoAbort && log.LogStart() <= t.To && t.To < log.End() {
 			committed = append(committed, t)
 		}
 	}

@@ -145,9 +145,8 @@ func (s *Store) loadEntry(id string) error {
 	switch err := s.readJSON(filepath.Join(s.dir, id, manifestFile), &m); {
 	case errors.Is(err, fs.ErrNotExist):
 		files, failed := s.opts.FS.ReadDir(filepath.Join(s.dir, id))
-		if failed != nil || slices.ContainsFunc(files, func(f persistence.FileInfo) bool {
-			return filepath.Ext(f.Name) == ".log"
-		}) {
+		isSegment := func(f persistence.FileInfo) bool { return filepath.Ext(f.Name) == ".log" }
+		if failed != nil || slices.ContainsFunc(files, isSegment) {
 			return errors.Join(err, failed)
 		}
 	case err != nil:

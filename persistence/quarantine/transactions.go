@@ -18,8 +18,8 @@ type transaction struct {
 }
 
 func (t transaction) contains(h batch.Header) bool {
-	return (t.Producer == h.ProducerID || t.Producer == batch.NoProducer) && t.From <= h.BaseOffset &&
-		h.BaseOffset < t.To
+	matchesProducer := t.Producer == h.ProducerID || t.Producer == batch.NoProducer
+	return matchesProducer && t.From <= h.BaseOffset && h.BaseOffset < t.To
 }
 
 func (m *manifest) isCommittedData(h batch.Header) bool {
@@ -105,9 +105,8 @@ func (s *Store) resolveOpenTransactions(log persistence.Log, id string) error {
 		if err != nil && !errors.Is(err, persistence.ErrCorrupt) {
 			return err
 		}
-		if err != nil || slices.ContainsFunc(aborted, func(a persistence.AbortedTxn) bool {
-			return a.ProducerID == t.Producer
-		}) {
+		isOfProducer := func(a persistence.AbortedTxn) bool { return a.ProducerID == t.Producer }
+		if err != nil || slices.ContainsFunc(aborted, isOfProducer) {
 			m.Aborted = append(m.Aborted, t)
 		}
 	}
