@@ -37,10 +37,11 @@ func (m *Machine) Copy(c Chunk, w ChunkWriter) (next int64, err error) {
 	l := m.replica.Local()
 	peer := c.State
 	peer.Sequence = max(peer.Sequence, c.Position)
+	mustReplace := m.state == Replacing || c.Incompatible || l.Truncating
 	switch {
 	case !m.NeedsPeer():
 		return l.LogEnd, nil
-	case m.state == Replacing || c.Incompatible || l.Truncating || !journal.Extends(l.State, l.LogEnd, peer):
+	case mustReplace || !journal.Extends(l.State, l.LogEnd, peer):
 		if c.Offset != peer.LogStart && peer.LogStart < peer.LogEnd {
 			return peer.LogStart, nil
 		}
@@ -96,7 +97,8 @@ func (m *Machine) Blank() bool {
 // so it could not restore those. Otherwise the replica waits for an unclean election.
 func (m *Machine) AllBlank(missedNothing bool) error {
 	in := input{event: AllBlank}
-	if missedNothing && m.Blank() && !m.buffer.partial && m.replica.Local().LogEnd == 0 {
+	hasAllOperations := missedNothing && m.Blank() && !m.buffer.partial
+	if hasAllOperations && m.replica.Local().LogEnd == 0 {
 		in.facts = NeverWritten
 	}
 	m.notify(in)

@@ -68,7 +68,8 @@ func New(r Replica, bufferBytesMax int) Machine {
 func Transitions() []Transition { return transitions }
 
 func (t *Transition) matches(s State, e Event, f Facts) bool {
-	return slices.Contains(t.On, e) && slices.Contains(t.From, s) && f&t.If == t.If && f&t.Unless == 0
+	factsMatch := f&t.If == t.If && f&t.Unless == 0
+	return slices.Contains(t.On, e) && slices.Contains(t.From, s) && factsMatch
 }
 
 // input is an event with its details.

@@ -88,7 +88,8 @@ func Judge(witnesses []Witness) Verdict {
 		atomic = atomic && (w.AtPoint || w.Complete)
 		complete = complete && w.Complete
 		offPoint = offPoint || !w.AtPoint
-		several = several || !w.Committed || w.Runs > 1 || (!w.FromStart && !w.Unread)
+		mayHaveEarlierRuns := !w.FromStart && !w.Unread
+		several = several || !w.Committed || w.Runs > 1 || mayHaveEarlierRuns
 		unfinished = unfinished || !w.FromStart
 	}
 	atomic = atomic && (!offPoint || !lossy) // only the point says which other partitions the transaction has

@@ -72,7 +72,8 @@ func (c *computation) exclude() error {
 // reason already.
 func (c *computation) blame(excluded **log, cause *log) {
 	if *excluded == nil && cause != nil {
-		*excluded, c.changed = cause, true
+		*excluded = cause
+		c.changed = true
 	}
 }
 
@@ -168,7 +169,9 @@ func (c *computation) limitStream(s *stream, limits map[*log]int64) {
 		if r != s.open && r.cause == nil {
 			continue
 		}
-		unknown := (r == s.open && c.mayBeEarlier(s, r, s.log.covered())) || (r != s.open && r.lo == earlier)
+		isOpenAndUnknown := r == s.open && c.mayBeEarlier(s, r, s.log.covered())
+		isEndedAndUnknown := r != s.open && r.lo == earlier
+		unknown := isOpenAndUnknown || isEndedAndUnknown
 		for l := range c.touched(r) {
 			limit(l)
 			if unknown {

@@ -75,7 +75,8 @@ func (h *History) AddStopMarker(e Entry) {
 // Prepend adds the entry that precedes all that have been added.
 func (h *History) Prepend(e Entry) {
 	if h.traces == nil {
-		h.traces, h.next = map[txns.Producer]Trace{}, map[int64]*ending{}
+		h.traces = map[txns.Producer]Trace{}
+		h.next = map[int64]*ending{}
 	}
 	if e.marker {
 		h.next[e.producer.ID] = &ending{Entry: e}

@@ -219,16 +219,16 @@ func (c *computation) isPossible(s *stream, r *run, i int) bool {
 	p := c.producers[s.producer]
 	switch {
 	case i == earlier:
-		return (p == nil || r.Epoch <= p.sinceEpoch || s.log.forgotten) &&
-			(!r.hasData() || c.mayBeEarlier(s, r, r.after))
+		epochFits := p == nil || r.Epoch <= p.sinceEpoch || s.log.forgotten
+		return epochFits && (!r.hasData() || c.mayBeEarlier(s, r, r.after))
 	case i == len(s.decisions) && p == nil:
 		return c.readAt <= s.log.firstWith(r.Marker)
 	case i == len(s.decisions):
 		return int32(r.Epoch) >= p.nextEpoch && p.log.covered() <= s.log.firstWith(r.Marker)
 	}
 	d := s.decisions[i]
-	return d.producer.Epoch == r.Epoch && d.committed == r.Committed &&
-		d.after <= s.log.firstWith(r.Marker) && (!r.hasData() || r.after <= d.completeIn)
+	sameOutcome := d.producer.Epoch == r.Epoch && d.committed == r.Committed
+	return sameOutcome && d.after <= s.log.firstWith(r.Marker) && (!r.hasData() || r.after <= d.completeIn)
 }
 
 // mayBeEarlier reports whether a run's data can belong to a decision that the tracker never saw. withoutMarker is a
@@ -256,5 +256,8 @@ func (s *stream) mayLack(i int) bool {
 	if len(s.runs) > 0 {
 		proven = s.runs[len(s.runs)-1].lo
 	}
-	return i > proven && !d.copied && (!s.log.joined || s.log.covered() <= d.completeIn)
+	if i <= proven || d.copied {
+		return false
+	}
+	return !s.log.joined || s.log.covered() <= d.completeIn
 }

@@ -122,7 +122,8 @@ func (p Point) Next(computed Point, f Facts) Point {
 	next := computed.usable(f, func(name string, t Topic) bool {
 		_, known := stored[name]
 		stopped := f.Topics[name].Stopped
-		return (known || (t.ProgressAt() >= f.Released && !stopped)) && !(stopped && t.Unsynced)
+		mayJoin := t.ProgressAt() >= f.Released && !stopped
+		return (known || mayJoin) && !(stopped && t.Unsynced)
 	})
 	overtaken := next.Sets(func(name string, t Topic) bool {
 		return t.Overtaken || (stored[name].Overtaken && t.ProgressAt() < f.Released)
@@ -169,7 +170,9 @@ func (p Point) DeleteSets(sets map[string]bool) {
 func (p Point) usable(f Facts, check func(name string, t Topic) bool) Point {
 	out := Point{}
 	for name, t := range p {
-		if facts, exists := f.Topics[name]; exists && t.StoppedAt == 0 && (!facts.Stopped || facts.StoppedAt != 0) {
+		facts, exists := f.Topics[name]
+		stoppedWithoutPoint := facts.Stopped && facts.StoppedAt == 0
+		if exists && t.StoppedAt == 0 && !stoppedWithoutPoint {
 			out[name] = t
 		}
 	}
@@ -277,7 +280,8 @@ func (p Point) keepUnreplaced(stored Point) {
 // Oldest returns the time up to which the point lets progress take effect. ok is false if it holds nothing back.
 func (p Point) Oldest() (at int64, ok bool) {
 	for _, t := range p {
-		if t.StoppedAt == 0 && !t.Overtaken && (!ok || t.ProgressAt() < at) {
+		holdsBack := t.StoppedAt == 0 && !t.Overtaken
+		if holdsBack && (!ok || t.ProgressAt() < at) {
 			at = t.ProgressAt()
 			ok = true
 		}

@@ -31,7 +31,9 @@ func (c *computation) result() Result {
 		if !known || l.at < at {
 			setAt[set] = l.at
 		}
-		if _, named := out.Holders[set.name]; l.holder != nil && (!named || l.at < at || l.unsure) {
+		_, named := out.Holders[set.name]
+		takesPrecedence := !named || l.at < at || l.unsure
+		if l.holder != nil && takesPrecedence {
 			out.Holders[set.name] = l.holder.tp
 		}
 	}
@@ -239,8 +241,9 @@ func (c *computation) prune(overdue int64) {
 			p.since = d.complete
 			p.sinceEpoch = d.producer.Epoch
 		}
-		if id := c.ids[d.id]; id != nil && id.pending == nil &&
-			(id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
+		id := c.ids[d.id]
+		isIdle := id != nil && id.pending == nil
+		if isIdle && (id.lastCommit == nil || id.lastCommit == d || id.lastCommit.streams == nil) {
 			delete(c.ids, d.id)
 		}
 		d.streams = nil
@@ -301,7 +304,8 @@ func (c *computation) giveUp(d *decision) {
 // isFinal reports whether nothing can change about the decision, or about a run that may belong to it. The
 // earlier decisions of its producer must have been pruned.
 func (d *decision) isFinal() bool {
-	if (len(d.streams) > 0 && (d.complete == messages.NoOffset || d.missing != nil)) || d.cause != nil {
+	isIncomplete := len(d.streams) > 0 && (d.complete == messages.NoOffset || d.missing != nil)
+	if isIncomplete || d.cause != nil {
 		return false
 	}
 	return !slices.ContainsFunc(d.streams, func(s *stream) bool {
@@ -318,8 +322,8 @@ func (d *decision) isFinal() bool {
 }
 
 func (s *stream) isFinal(r *run) bool {
-	return r.cause == nil && r.hi < len(s.decisions) &&
-		(r.hi == earlier || s.decisions[r.hi].complete != messages.NoOffset)
+	isIncluded := r.cause == nil && r.hi < len(s.decisions)
+	return isIncluded && (r.hi == earlier || s.decisions[r.hi].complete != messages.NoOffset)
 }
 
 // resolveRuns removes the leading final runs that may belong to the decision with index i or an earlier one.

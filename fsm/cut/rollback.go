@@ -141,7 +141,8 @@ func (r Rollback) RestorePlain() error {
 			break
 		}
 		if err == nil && isPlain(b) {
-			if done--; done < 0 {
+			done--
+			if done < 0 {
 				err = out.add(batch.WithRetiredProducer(b))
 			}
 		}

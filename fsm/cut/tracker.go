@@ -245,7 +245,8 @@ func (t *Tracker) addDecision(l *log, offset int64, r txns.Record) {
 	for _, tp := range slices.Compact(r.State.Partitions) {
 		if listed := t.logOf(tp); listed != nil {
 			s := listed.streamOf(d.producer.ID)
-			s.decisions, d.streams = append(s.decisions, d), append(d.streams, s)
+			s.decisions = append(s.decisions, d)
+			d.streams = append(d.streams, s)
 		} else if !messages.IsInternalTopic(tp.Topic) {
 			t.ignored[tp.Topic] = true
 			t.noteUnmirrored(d.producer.ID, tp.Topic)
@@ -385,7 +386,8 @@ func (r Result) Usable(w Warmup, stored Point) Point {
 	out := Point{}
 	for name, t := range r.Point {
 		unsynced := r.Unknown[t.Set] > w.SyncedAt
-		if t.At >= w.Earliest && (!unsynced || (continued[t.Set] && unobserved[t.Set])) {
+		skipsSync := continued[t.Set] && unobserved[t.Set]
+		if t.At >= w.Earliest && (!unsynced || skipsSync) {
 			t.Unsynced = w.Unsynced || unsynced
 			out[name] = t
 		}

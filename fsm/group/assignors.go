@@ -145,9 +145,10 @@ func (s assignmentSpec) retainValidAssignments(
 	for i, m := range s.members {
 		for _, p := range m.current {
 			_, twice := taken[p]
-			if _, reads := slices.BinarySearchFunc(m.topics, p.topic, func(a, b messages.TopicID) int {
+			_, reads := slices.BinarySearchFunc(m.topics, p.topic, func(a, b messages.TopicID) int {
 				return bytes.Compare(a[:], b[:])
-			}); !reads || twice || p.number >= s.topics[p.topic] {
+			})
+			if !reads || twice || p.number >= s.topics[p.topic] {
 				continue
 			}
 			taken[p] = struct{}{}

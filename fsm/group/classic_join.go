@@ -295,7 +295,8 @@ func (c *Core) prepareRebalance(now int64, g *group) {
 // maybeCompleteJoin starts the next generation if all members have rejoined and the initial delay
 // is not running.
 func (c *Core) maybeCompleteJoin(now int64, g *group) {
-	if g.state != PreparingRebalance || g.delay != delayNone || (len(g.pending) > 0 && len(g.members) > 0) {
+	awaitsPending := len(g.pending) > 0 && len(g.members) > 0
+	if g.state != PreparingRebalance || g.delay != delayNone || awaitsPending {
 		return
 	}
 	for _, m := range g.members {

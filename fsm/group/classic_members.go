@@ -89,7 +89,8 @@ func (c *Core) storeAssignment(g *group, assignments map[string][]byte) {
 	generation := g.generation
 	since := g.since
 	c.emitWrite(write{records: []groups.Record{g.toRecord(given)}, groups: []*group{g}, then: func(now int64) {
-		if g.state != CompletingRebalance || g.generation != generation || g.since != since || !g.assigning {
+		isSameRebalance := g.state == CompletingRebalance && g.generation == generation && g.since == since
+		if !isSameRebalance || !g.assigning {
 			return // Another rebalance began during the write.
 		}
 		g.assigning = false

@@ -63,9 +63,8 @@ func (c *Core) joinConsumer(now int64, t Ticket, uniqueID string, g *group, r gr
 func (con *consumer) supportsAny(protocols []groups.Protocol) bool {
 	return slices.ContainsFunc(protocols, func(p groups.Protocol) bool {
 		for _, m := range con.members {
-			if m.usesClassicProtocol() && !slices.ContainsFunc(m.info.Classic.Protocols, func(q groups.Protocol) bool {
-				return q.Name == p.Name
-			}) {
+			hasSameName := func(q groups.Protocol) bool { return q.Name == p.Name }
+			if m.usesClassicProtocol() && !slices.ContainsFunc(m.info.Classic.Protocols, hasSameName) {
 				return false
 			}
 		}
@@ -168,8 +167,9 @@ func (c *Core) heartbeatClassicMember(now int64, g *group, r groups.Heartbeat) e
 		return err
 	}
 	m.expires = c.wakeBy(now + int64(m.info.Classic.SessionMillis))
-	if m.epoch < con.epoch || c.topicsChanged(con) ||
-		m.stage == groups.StageUnrevoked || (m.stage == groups.StageUnreleased && !con.awaitsRelease(m)) {
+	isOutdated := m.epoch < con.epoch || c.topicsChanged(con)
+	mustRevoke := m.stage == groups.StageUnrevoked
+	if isOutdated || mustRevoke || (m.stage == groups.StageUnreleased && !con.awaitsRelease(m)) {
 		c.startRejoinTimeout(now, m)
 		return messages.ErrRebalanceInProgress
 	}

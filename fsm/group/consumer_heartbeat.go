@@ -76,6 +76,7 @@ func (c *Core) rejectHeartbeat(t Ticket, r groups.ConsumerHeartbeat, err error) 
 
 func (c *Core) validateHeartbeat(r groups.ConsumerHeartbeat) error {
 	refuse := func(text string) error { return fmt.Errorf("%w: %s", messages.ErrInvalidRequest, text) }
+	hasSubscription := r.Topics != nil || (r.Regex != nil && *r.Regex != "")
 	switch {
 	case r.Group == "":
 		return refuse("GroupId can't be empty")
@@ -94,7 +95,7 @@ func (c *Core) validateHeartbeat(r groups.ConsumerHeartbeat) error {
 		return refuse("RebalanceTimeoutMs must be provided in first request")
 	case r.Epoch == groups.EpochJoin && (r.Owned == nil || len(r.Owned) > 0):
 		return refuse("TopicPartitions must be empty when (re-)joining")
-	case r.Epoch == groups.EpochJoin && r.Topics == nil && (r.Regex == nil || *r.Regex == ""):
+	case r.Epoch == groups.EpochJoin && !hasSubscription:
 		return refuse("SubscribedTopicNames or SubscribedTopicRegex must be set in first request")
 	case r.Regex != nil && *r.Regex != "":
 		_, err := compileRegex(*r.Regex)
@@ -139,11 +140,11 @@ func (con *consumer) heartbeatSender(r groups.ConsumerHeartbeat) (*consumerMembe
 // with that epoch may have been lost, so the previous epoch is also accepted if every partition
 // that the heartbeat reports as owned is still assigned to the member.
 func (m *consumerMember) checkEpoch(r groups.ConsumerHeartbeat) error {
+	isPreviousEpoch := r.Epoch < m.epoch && r.Epoch == m.previous
 	switch {
 	case r.Epoch == m.epoch:
 		return nil
-	case r.Epoch < m.epoch && r.Epoch == m.previous && r.Owned != nil &&
-		newPartitionEpochs(r.Owned, 0).isSubsetOf(m.assigned):
+	case isPreviousEpoch && r.Owned != nil && newPartitionEpochs(r.Owned, 0).isSubsetOf(m.assigned):
 		return nil
 	default:
 		return fmt.Errorf("%w: got %d, expected %d; the member must revoke its partitions and rejoin",
@@ -170,8 +171,8 @@ func (c *Core) applyHeartbeat(now int64, t Ticket, g *group, m *consumerMember, 
 		Epoch:          m.epoch,
 		IntervalMillis: int32(c.config.consumerConfigFor(g.id).Interval),
 	}
-	full := r.Epoch == groups.EpochJoin ||
-		(r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil))
+	hasAllFields := r.RebalanceMillis >= 0 && r.Owned != nil && (r.Topics != nil || r.Regex != nil)
+	full := r.Epoch == groups.EpochJoin || hasAllFields
 	if full || !before.assigned.sameKeys(m.assigned) {
 		response.Assigned = topicPartitions(m.assigned.sorted())
 	}

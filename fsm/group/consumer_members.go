@@ -113,7 +113,9 @@ func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *con
 func (c *Core) tickConsumer(now int64, g *group) {
 	var gone []*consumerMember
 	for _, m := range g.consumer.sortedMembers() {
-		if m.expires <= now || (m.revokeBy != 0 && m.revokeBy <= now) || (m.rejoinBy != 0 && m.rejoinBy <= now) {
+		missedRevocation := m.revokeBy != 0 && m.revokeBy <= now
+		missedRejoin := m.rejoinBy != 0 && m.rejoinBy <= now
+		if m.expires <= now || missedRevocation || missedRejoin {
 			gone = append(gone, m)
 		}
 	}

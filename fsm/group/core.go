@@ -237,9 +237,12 @@ func (c *Core) getOrCreate(id string) *group {
 
 // removeIfUnused drops a group that has no members, stored data or pending work.
 func (c *Core) removeIfUnused(g *group) {
-	if g.consumer == nil && g.share == nil && g.state == Empty && !g.stored && len(g.queuedRecords) == 0 &&
-		g.writesInFlight == 0 && len(g.offsets) == 0 && len(g.members) == 0 && len(g.pending) == 0 &&
-		len(g.txns) == 0 && c.groups[g.id] == g {
+	isClassic := g.consumer == nil && g.share == nil
+	hasMembers := g.state != Empty || len(g.members) > 0 || len(g.pending) > 0
+	hasData := g.stored || len(g.offsets) > 0 || len(g.txns) > 0
+	hasWrites := len(g.queuedRecords) > 0 || g.writesInFlight != 0
+	isUsed := hasMembers || hasData || hasWrites
+	if isClassic && !isUsed && c.groups[g.id] == g {
 		delete(c.groups, g.id)
 	}
 }
@@ -405,11 +408,17 @@ func (c *Core) List() []groups.Listed {
 		if g.consumer != nil {
 			l.Members = len(g.consumer.members)
 			l.Epoch = g.consumer.epoch
-			l.ProtocolType, l.State, l.Type = consumerType, g.consumer.state(), groups.TypeConsumer
+			l.ProtocolType = consumerType
+			l.State = g.consumer.state()
+			l.Type = groups.TypeConsumer
 		}
 		if g.share != nil {
-			l.Members, l.Offsets, l.Epoch = len(g.share.members), g.share.partitionCount(), g.share.epoch
-			l.ProtocolType, l.State, l.Type = groups.TypeShare, g.share.state(), groups.TypeShare
+			l.Members = len(g.share.members)
+			l.Offsets = g.share.partitionCount()
+			l.Epoch = g.share.epoch
+			l.ProtocolType = groups.TypeShare
+			l.State = g.share.state()
+			l.Type = groups.TypeShare
 		}
 		out = append(out, l)
 	}

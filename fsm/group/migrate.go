@@ -213,8 +213,8 @@ func (c *Core) encodeAssignment(m *consumerMember) []byte {
 // protocol and triggers a rebalance. It returns false if that is not possible.
 func (c *Core) downgradeToClassicProtocol(now int64, g *group) bool {
 	con := g.consumer
-	if (c.config.Migration != MigrateDown && c.config.Migration != MigrateBoth) || len(con.members) == 0 ||
-		len(con.members) > c.config.SizeMax {
+	mayDowngrade := c.config.Migration == MigrateDown || c.config.Migration == MigrateBoth
+	if !mayDowngrade || len(con.members) == 0 || len(con.members) > c.config.SizeMax {
 		return false
 	}
 	next := newGroup(g.id)

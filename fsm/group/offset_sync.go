@@ -17,9 +17,12 @@ func (c *Core) lookupOffsets(r groups.LookupOffsets) *groups.LookupOffsetsRespon
 	if g == nil {
 		return out
 	}
-	out.Type, out.State, out.Live = groups.TypeClassic, g.state.String(), !g.isEmpty()
+	out.Type = groups.TypeClassic
+	out.State = g.state.String()
+	out.Live = !g.isEmpty()
 	if g.consumer != nil {
-		out.Type, out.State = groups.TypeConsumer, g.consumer.state()
+		out.Type = groups.TypeConsumer
+		out.State = g.consumer.state()
 	}
 	for _, p := range g.offsetKeys() {
 		if _, ok := r.Topics[p.topic]; ok {
@@ -99,8 +102,9 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		if len(p.Metadata) > c.config.MetadataMax {
 			p.Metadata = "" // Drop oversized metadata rather than lose the offset.
 		}
-		if current != nil && current.Mirrored && current.Offset == p.Offset && current.LeaderEpoch == p.LeaderEpoch &&
-			current.Metadata == p.Metadata && now-current.CommitMillis < c.config.Retention/refreshDivisor {
+		isUnchanged := current != nil && current.Mirrored && current.Offset == p.Offset &&
+			current.LeaderEpoch == p.LeaderEpoch && current.Metadata == p.Metadata
+		if isUnchanged && now-current.CommitMillis < c.config.Retention/refreshDivisor {
 			continue
 		}
 		o := &groups.Offset{
@@ -166,7 +170,9 @@ func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 		if !pending {
 			committed[id] = o
 		}
-		if o != nil && (o.Offset > r.End || (r.ForgetEpochs && o.LeaderEpoch != messages.NoEpoch)) {
+		isPastEnd := o != nil && o.Offset > r.End
+		losesEpoch := o != nil && r.ForgetEpochs && o.LeaderEpoch != messages.NoEpoch
+		if isPastEnd || losesEpoch {
 			changed[id] = struct{}{}
 		}
 	}
@@ -237,7 +243,8 @@ func (c *Core) skipMarkers(t Ticket, r groups.SkipMarkers) {
 	slices.Sort(movable)
 	left := len(movable) + 1
 	done := func(int64) {
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			c.reply(t, &groups.Committed{})
 		}
 	}
@@ -261,8 +268,9 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 	}
 	for at, o := range g.offsets {
 		m, found := ranges[at]
-		if !found || o.Offset < m.From || o.Offset >= m.To || (!o.Mirrored && o.CommitMillis >= m.StoppedAt) ||
-			g.hasPendingTxnOffset(at) {
+		isInRange := found && o.Offset >= m.From && o.Offset < m.To
+		committedSinceStop := !o.Mirrored && o.CommitMillis >= m.StoppedAt
+		if !isInRange || committedSinceStop || g.hasPendingTxnOffset(at) {
 			continue
 		}
 		moved := o

@@ -64,7 +64,8 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	g := c.groups[r.Group]
 	w := r.Sender
 	if g != nil && g.consumer != nil {
-		if r.Txn != nil && w.Generation < 0 && w.Member == "" && w.Instance == "" {
+		isAnonymous := w.Generation < 0 && w.Member == "" && w.Instance == ""
+		if r.Txn != nil && isAnonymous {
 			return nil // Producers older than KIP-447 send no member information.
 		}
 		return c.validateConsumerCommit(g.consumer, r)
@@ -287,8 +288,9 @@ func (c *Core) Expire(now int64) Effects {
 			continue
 		}
 		gone := slices.DeleteFunc(g.offsetKeys(), func(p offsetKey) bool { return !c.offsetExpired(now, g, p) })
-		if len(gone) > 0 ||
-			(g.isEmpty() && (g.stored || g.consumer != nil) && len(g.offsets) == 0 && len(g.pending) == 0) {
+		isStored := g.stored || g.consumer != nil
+		isUnused := g.isEmpty() && len(g.offsets) == 0 && len(g.pending) == 0
+		if len(gone) > 0 || (isStored && isUnused) {
 			c.writeTombstones(g, gone, nil)
 		}
 	}
@@ -301,7 +303,8 @@ func (c *Core) Expire(now int64) Effects {
 func (c *Core) offsetExpired(now int64, g *group, p offsetKey) bool {
 	o := g.offsets[p]
 	if o.ExpireMillis != -1 {
-		return (g.isEmpty() || g.hasSubscriptions()) && now >= o.ExpireMillis && !g.subscribesTo(p.topic)
+		knowsSubscriptions := g.isEmpty() || g.hasSubscriptions()
+		return knowsSubscriptions && now >= o.ExpireMillis && !g.subscribesTo(p.topic)
 	}
 	from := o.CommitMillis
 	switch {

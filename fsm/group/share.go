@@ -130,7 +130,9 @@ func (c *Core) notShareError(id string) error {
 // needed.
 func (c *Core) alterShare(t Ticket, r groups.AlterShare) {
 	g := c.groups[r.Group]
-	if (g != nil && g.share == nil) || (g == nil && len(r.Add) == 0) {
+	isOtherType := g != nil && g.share == nil
+	staysAbsent := g == nil && len(r.Add) == 0
+	if isOtherType || staysAbsent {
 		c.reply(t, &groups.Done{Err: c.notShareError(r.Group)})
 		return
 	}

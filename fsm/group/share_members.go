@@ -221,7 +221,8 @@ func (c *Core) assignShares(g *group) {
 			Share: &groups.ShareGroup{Epoch: s.epoch + 1, Hash: s.hash},
 		})
 	}
-	s.changed, s.topicsVersion = false, c.topics.Version()
+	s.changed = false
+	s.topicsVersion = c.topics.Version()
 }
 
 func (m *shareMember) assign(topic messages.TopicID, partition int32) {

@@ -44,7 +44,8 @@ func (c *Core) tickClassic(now int64, g *group) {
 	if g.state == PreparingRebalance && g.joinBy <= now {
 		c.onJoinTimeout(now, g)
 	}
-	if (g.state == CompletingRebalance || g.state == Stable) && g.syncBy != 0 && g.syncBy <= now {
+	awaitsSync := g.state == CompletingRebalance || g.state == Stable
+	if awaitsSync && g.syncBy != 0 && g.syncBy <= now {
 		c.onSyncTimeout(now, g)
 	}
 }

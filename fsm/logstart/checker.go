@@ -109,7 +109,8 @@ func (c *Checker) Check(in Input) (messages.LogStartCheck, error) {
 			break
 		}
 	}
-	isSure := failure == nil && in.HeardHere && (in.HeardTarget || stored.Cause != messages.LossOnTarget)
+	heardEnough := in.HeardHere && (in.HeardTarget || stored.Cause != messages.LossOnTarget)
+	isSure := failure == nil && heardEnough
 	isMilder := stored.Cause != 0 && (out.Missing.Cause == 0 || out.Missing.Cause > stored.Cause)
 	if isSame(out.Missing, stored) || (isMilder && !isSure) {
 		out.Missing = stored
@@ -152,8 +153,8 @@ func inOrder(suspects []Suspect, stored messages.MissingRange) []Suspect {
 func (c *Checker) isKept(in Input, s Suspect) (bool, error) {
 	key := keyOf(s.MissingRange)
 	v := c.verdicts[key]
-	isStillKept := v.found && s.overlaps(v.kept) && c.retention.Keeps(v.kept, in.Now) &&
-		!c.retention.hasExpiredBySize(s)
+	hasKnownBatch := v.found && s.overlaps(v.kept)
+	isStillKept := hasKnownBatch && c.retention.Keeps(v.kept, in.Now) && !c.retention.hasExpiredBySize(s)
 	switch {
 	case s.From >= s.To, !v.found && v.from <= s.From && s.To <= v.to:
 		return false, nil

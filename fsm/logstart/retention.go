@@ -44,7 +44,8 @@ func (r Retention) IsFilledBy(bytes int64) bool { return r.bySize && bytes >= r.
 
 // Keeps reports whether a batch has data records that have not expired by time.
 func (r Retention) Keeps(h batch.Header, now time.Time) bool {
-	return !h.IsControl() && h.Records > 0 && (!r.byTime || h.MaxTimestamp >= r.keptSince(now))
+	hasData := !h.IsControl() && h.Records > 0
+	return hasData && (!r.byTime || h.MaxTimestamp >= r.keptSince(now))
 }
 
 // keptSince allows for a broker whose clock is ahead.
@@ -70,7 +71,8 @@ type Suspect struct {
 // hasExpiredBySize reports whether the size limit explains the whole range. The size that a compacted log had on
 // another broker is unknown, because each compacts at its own times.
 func (r Retention) hasExpiredBySize(s Suspect) bool {
-	return r.IsFilledBy(s.BytesAfter) || (r.bySize && r.compacts && s.Cause == messages.LossOnTarget)
+	isSizeUnknown := r.compacts && s.Cause == messages.LossOnTarget
+	return r.IsFilledBy(s.BytesAfter) || (r.bySize && isSizeUnknown)
 }
 
 // findKept returns the first of the source's batches in s that r keeps.

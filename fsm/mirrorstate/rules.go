@@ -105,8 +105,8 @@ func checkOrder(cur messages.PartitionState, w fsm.Write) error {
 
 // isDuplicate reports whether w is a retry of the last accepted write.
 func isDuplicate(cur messages.PartitionState, w fsm.Write) bool {
-	return w.LeaderEpoch != messages.NoEpoch && w.Number != 0 && w.LeaderEpoch == cur.LeaderEpoch &&
-		w.Number == cur.WriteNumber
+	isNumbered := w.LeaderEpoch != messages.NoEpoch && w.Number != 0
+	return isNumbered && w.LeaderEpoch == cur.LeaderEpoch && w.Number == cur.WriteNumber
 }
 
 // checkTransition rejects a state change that the transition table does not allow. From FAILED, the

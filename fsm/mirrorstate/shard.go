@@ -152,8 +152,9 @@ func (s *Shard) Read(
 	k := partitionKey{mirror, tp}
 	b, ok := s.barriers[k]
 	ok = ok && !topicWasRecreated(b.created, created)
+	isFormerLeader := (ok && epoch < b.epoch) || epoch < out.LeaderEpoch
 	switch {
-	case epoch == messages.NoEpoch || (ok && epoch < b.epoch) || epoch < out.LeaderEpoch:
+	case epoch == messages.NoEpoch || isFormerLeader:
 		// The reader is not the current partition leader, so its read must not cause the leader's
 		// writes to be rejected.
 		return out
@@ -183,8 +184,9 @@ func (s *Shard) checkBarrier(k partitionKey, w fsm.Write) error {
 		return fmt.Errorf("%w: the coordinator changed since the state was read", messages.ErrInvalidMirrorStates)
 	}
 	b, ok := s.barriers[k]
+	hasBarrier := ok && !topicWasRecreated(b.created, w.Created)
 	switch {
-	case !ok || topicWasRecreated(b.created, w.Created) || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > b.epoch:
+	case !hasBarrier || w.LeaderEpoch == messages.NoEpoch || w.LeaderEpoch > b.epoch:
 		return nil
 	case w.LeaderEpoch < b.epoch:
 		return fmt.Errorf("%w: write has leader epoch %d, but the state was read in epoch %d",

@@ -115,7 +115,8 @@ func (h *History) Add(p Point) (Record, error) {
 	d := delta{CompleteAt: p.At, Topics: map[string]Entry{}}
 	for name, e := range p.Topics {
 		if !e.Incomplete && !e.Ended && p.At-e.CompleteAt <= currentMillis {
-			d.CompleteAt, e.CompleteAt = min(d.CompleteAt, e.CompleteAt), 0
+			d.CompleteAt = min(d.CompleteAt, e.CompleteAt)
+			e.CompleteAt = 0
 		}
 		before, known := h.latest[name]
 		e.Taken = before.Taken

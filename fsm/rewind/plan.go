@@ -125,8 +125,9 @@ func (h *History) Plan(at int64, request messages.RewindRequest, now Observation
 		problem := h.findProblem(at, then, known, next[name])
 		from := h.reachOf(next[name])
 		known = known && then.Created == next[name].Created
+		isInWindow := from != 0 && at >= from
 		switch {
-		case problem == "" && known && !p.kept[name] && (from == 0 || at < from):
+		case problem == "" && known && !p.kept[name] && !isInWindow:
 			problem = "the window has not kept its records"
 			fallthrough
 		case problem != "" && !p.kept[name]:
@@ -192,7 +193,8 @@ func setOf(names []string) map[string]bool {
 func addNote(notes *[]messages.RewindNote, topic, text string) {
 	i := slices.IndexFunc(*notes, func(n messages.RewindNote) bool { return n.Text == text })
 	if i < 0 {
-		i, *notes = len(*notes), append(*notes, messages.RewindNote{Text: text})
+		i = len(*notes)
+		*notes = append(*notes, messages.RewindNote{Text: text})
 	}
 	if j, found := slices.BinarySearch((*notes)[i].Topics, topic); !found {
 		(*notes)[i].Topics = slices.Insert((*notes)[i].Topics, j, topic)

@@ -174,7 +174,8 @@ func (r reading) entry(offsets map[string][]messages.PartitionOffset) Entry {
 		r.addPartition(&e, index, consistent)
 	}
 	// A topic that was mirrored from its creation has nothing to catch up with.
-	if e.Backfilled > 0 && (r.topic.Pending || (r.topic.Unsynced && r.before.HeldFrom == 0 && r.before.Incomplete)) {
+	awaitsFirstSync := r.topic.Unsynced && r.before.HeldFrom == 0 && r.before.Incomplete
+	if e.Backfilled > 0 && (r.topic.Pending || awaitsFirstSync) {
 		e.Incomplete = true
 	}
 	switch {
@@ -203,7 +204,8 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 		e.HeldFrom = 0
 		before = messages.RestorePartition{}
 	}
-	if reported && int(index) < len(r.holds) && log.Start > r.holds[index].Start && !r.holds[index].Empty {
+	isHeld := reported && int(index) < len(r.holds)
+	if isHeld && log.Start > r.holds[index].Start && !r.holds[index].Empty {
 		e.HeldFrom = 0
 	}
 	if reported {
@@ -238,8 +240,9 @@ func (r reading) addPartition(e *Entry, index int32, consistent cut.Topic) {
 	}
 	isEmptyAndNew := appeared != 0 && before.Until == 0 && log.End == 0
 	// After a power failure, a single node lacks the end of a log until it has copied that again.
-	if !isEmptyAndNew &&
-		(!reported || !reportedEarlier || log.Starting || log.End < max(before.Until, p.Until) || p.Start > p.End) {
+	isReported := reported && reportedEarlier && !log.Starting
+	lacksRecords := log.End < max(before.Until, p.Until) || p.Start > p.End
+	if !isEmptyAndNew && (!isReported || lacksRecords) {
 		p = before
 		completeAt = 0
 		e.Incomplete = true

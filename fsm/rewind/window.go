@@ -79,7 +79,9 @@ func (h *History) Advance(now int64, window time.Duration, inUse []int64, space 
 	if window == 0 || h.HeldFrom <= full {
 		h.ShrunkAt = 0
 	}
-	if reach := h.Reach(); window > 0 && space != SpaceEnough && reach.Oldest != 0 && reach.Oldest < h.Newest() {
+	reach := h.Reach()
+	canShrink := reach.Oldest != 0 && reach.Oldest < h.Newest()
+	if window > 0 && space != SpaceEnough && canShrink {
 		first, _ := slices.BinarySearch(h.times, reach.Oldest)
 		h.HeldFrom = h.times[first+max(1, (len(h.times)-first)/shrinkShare)]
 		if space == SpaceNone {

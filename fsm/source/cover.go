@@ -49,7 +49,8 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 			}
 			c := s.coverageOf(tp)
 			poll.partitions[tp] = c
-			if p.Leader != messages.NoNode && (all || (seen.Offset >= 0 && c.Round.Before(s.Newest))) {
+			isBehind := seen.Offset >= 0 && c.Round.Before(s.Newest)
+			if p.Leader != messages.NoNode && (all || isBehind) {
 				poll.ByLeader[p.Leader] = append(poll.ByLeader[p.Leader], seen)
 			}
 		}
@@ -71,8 +72,9 @@ func (s *State) Cover(poll Poll, answers map[messages.TopicPartition]CoveredPart
 		c.Replaced = answer.Replaced
 		poll.partitions[tp] = c
 	}
-	if seen := time.UnixMilli(lastSeen); s.Err != nil && s.Newest.IsZero() && lastSeen > 0 &&
-		seen.Before(s.UnreachableSince) {
+	seen := time.UnixMilli(lastSeen)
+	neverReached := s.Err != nil && s.Newest.IsZero()
+	if neverReached && lastSeen > 0 && seen.Before(s.UnreachableSince) {
 		s.UnreachableSince = seen // the outage began before this node became the coordinator
 	}
 	s.Partitions = poll.partitions

@@ -103,13 +103,15 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 // isPending reports whether the mirror still waits for its first plan. If the mirror discovers topics, only a plan that
 // had a listing of the current source counts.
 func (l Local) isPending(listing *Listing, c *Checks) bool {
-	return c == nil || (l.discovers && (!c.listed || listing == nil || listing.ClusterID != c.clusterID))
+	hadListing := c != nil && c.listed && listing != nil && listing.ClusterID == c.clusterID
+	return c == nil || (l.discovers && !hadListing)
 }
 
 // isUnchecked reports whether only a further plan can tell what to report about a listed topic.
 func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
 	_, asked := c.outcome.Reversed[t.Name]
-	return (s == startable && !c.notStarted[t.Name]) || (s == conflicting && !asked && l.mayBeOwnCopy(t))
+	awaitsStart := s == startable && !c.notStarted[t.Name]
+	return awaitsStart || (s == conflicting && !asked && l.mayBeOwnCopy(t))
 }
 
 // Findings describes the selected topics and partitions that are not being copied. pending means that findings may be
@@ -152,8 +154,8 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 	const seeLog = "see the log of the mirror's coordinator"
 	reversed := filter(slices.Sorted(maps.Keys(c.outcome.Reversed)), func(name string) bool {
 		t := l.Image.Topic(name)
-		return c.outcome.Reversed[name] && t != nil && t.Mirror == l.Mirror &&
-			t.Desired == messages.DesiredStopped && !t.Stop.Retired
+		isStopped := t != nil && t.Mirror == l.Mirror && t.Desired == messages.DesiredStopped
+		return c.outcome.Reversed[name] && isStopped && !t.Stop.Retired
 	})
 	return slices.Concat(
 		topicFinding(protection.KindMissingPartitions, small,

@@ -90,7 +90,8 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 // this cluster.
 func (l Local) isRecreated(t fetch.SourceTopic) bool {
 	local := l.Image.Topic(t.Name)
-	if local == nil || local.Mirror != l.Mirror || t.Err != nil || local.IsCopyOf(t.ID) {
+	isInMirror := local != nil && local.Mirror == l.Mirror
+	if !isInMirror || t.Err != nil || local.IsCopyOf(t.ID) {
 		return false
 	}
 	return l.follows(local) || (local.Stop.Retired && l.selector.Discovers(t.Name))

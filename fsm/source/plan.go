@@ -76,7 +76,8 @@ func (d Described) isDeleted(name string) bool {
 // isGone reports whether the source has deleted the original of t, whether or not it has used the name again.
 func (d Described) isGone(t *metadata.Topic) bool {
 	src, requested := d.Topics[t.Name]
-	return d.isDeleted(t.Name) || (requested && src.Err == nil && !t.IsCopyOf(src.ID))
+	isRecreated := requested && src.Err == nil && !t.IsCopyOf(src.ID)
+	return d.isDeleted(t.Name) || isRecreated
 }
 
 // Fault is a problem with a source topic, such as its deletion, that suspends the mirroring of its partitions.
@@ -105,9 +106,10 @@ type Plan struct {
 // The mirror's coordinator also plans topic discovery, partition expansion and epoch bumps.
 func (l Local) Plan(in Described) (plan Plan) {
 	for _, t := range l.topics() {
+		isCertain := in.Confirmed && in.ClusterID != ""
 		switch {
 		case t.Desired != messages.DesiredActive:
-		case !in.isGone(t) || !in.Confirmed || in.ClusterID == "" || !l.isEphemeral(t):
+		case !in.isGone(t) || !isCertain || !l.isEphemeral(t):
 			plan.addActive(in, t)
 		case in.Coordinator:
 			plan.Removed = append(plan.Removed, messages.MirrorTopic{Name: t.Name, ID: t.ID})

@@ -138,8 +138,8 @@ func (l Local) mayBeAbsent(name string) bool {
 
 // overlooks reports whether a source topic has no copy, and no pattern of the mirror mentions it.
 func (l Local) overlooks(name string) bool {
-	return !messages.IsInternalTopic(name) && l.Image.Topic(name) == nil && !l.selector.Include.Match(name) &&
-		!l.selector.Exclude.Match(name)
+	lacksCopy := !messages.IsInternalTopic(name) && l.Image.Topic(name) == nil
+	return lacksCopy && !l.selector.Include.Match(name) && !l.selector.Exclude.Match(name)
 }
 
 // Preview returns the sorted topics that the mirror would copy once they are started, and the findings that it would
@@ -157,9 +157,9 @@ func (l Local) Preview(
 	for _, name := range slices.Sorted(maps.Keys(in.Listing.Topics)) {
 		local := l.Image.Topic(name)
 		id := in.Listing.Topics[name].ID
+		isInUse := local != nil && local.Mirror != "" && local.Desired != messages.DesiredStopped
 		switch {
-		case local == nil || !l.selector.Discovers(name) ||
-			(local.Mirror != "" && local.Desired != messages.DesiredStopped):
+		case local == nil || !l.selector.Discovers(name) || isInUse:
 		case reversed[name]:
 			loops = append(loops, name)
 		case local.ID == id || (local.SourceID() != local.ID && local.IsCopyOf(id)):

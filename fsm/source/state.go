@@ -75,7 +75,8 @@ type Observation struct {
 // Query returns the topics that a round asks about, or nil for all topics. A mirror without include patterns needs all
 // topics only to report those that it skips, so it lists them only once per refresh interval.
 func (s *State) Query(l Local, r Round) []string {
-	if l.includes || (l.discovers && (s.Listing == nil || r.Began.Sub(s.Listing.At).Abs() >= r.Refresh)) {
+	isListingDue := s.Listing == nil || r.Began.Sub(s.Listing.At).Abs() >= r.Refresh
+	if l.includes || (l.discovers && isListingDue) {
 		return nil
 	}
 	names := []string{}
@@ -154,7 +155,9 @@ func (s *State) Interval(r Round, delay time.Duration) time.Duration {
 func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 	gone := map[string]bool{}
 	for _, local := range l.topics() {
-		if t, ok := topics[local.Name]; ok && (fetch.IsUnknownTopic(t.Err) || (t.Err == nil && !local.IsCopyOf(t.ID))) {
+		t, ok := topics[local.Name]
+		isRecreated := t.Err == nil && !local.IsCopyOf(t.ID)
+		if ok && (fetch.IsUnknownTopic(t.Err) || isRecreated) {
 			gone[local.Name] = true
 		}
 	}
@@ -166,8 +169,9 @@ func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
 func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
 	for name := range gone {
 		t := l.Image.Topic(name)
-		if _, requested := l.Image.Quarantined(t.Key(0)); !s.Gone[name] ||
-			(confirmed && !requested && l.isEphemeral(t)) {
+		_, requested := l.Image.Quarantined(t.Key(0))
+		mayRequestRemoval := confirmed && !requested
+		if !s.Gone[name] || (mayRequestRemoval && l.isEphemeral(t)) {
 			return true
 		}
 	}
@@ -178,7 +182,9 @@ func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool
 func (s *State) findAppeared(topics map[string]fetch.SourceTopic, listedAll bool) {
 	s.appeared = map[messages.TopicPartition]time.Time{}
 	for name, t := range topics {
-		if before, known := s.Topics[name]; !s.confirmed.IsZero() && before.Err == nil && (known || s.listedAll) {
+		before, known := s.Topics[name]
+		wasObserved := before.Err == nil && (known || s.listedAll)
+		if !s.confirmed.IsZero() && wasObserved {
 			for i := len(before.Partitions); i < len(t.Partitions); i++ {
 				s.appeared[messages.TopicPartition{Topic: name, Partition: int32(i)}] = s.confirmed
 			}
@@ -231,8 +237,8 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 			if highest.lowerSince.IsZero() || s.Unconfirmed {
 				highest.lowerSince = s.Newest
 			}
-			if known && highest.id == t.ID && p.Leader.Epoch < highest.epoch &&
-				s.Newest.Sub(highest.lowerSince) < restoredAfter {
+			isEpochLower := known && highest.id == t.ID && p.Leader.Epoch < highest.epoch
+			if isEpochLower && s.Newest.Sub(highest.lowerSince) < restoredAfter {
 				t.Partitions[i].Leader = fetch.Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}
 			} else {
 				highest = highestEpoch{id: t.ID, epoch: p.Leader.Epoch}

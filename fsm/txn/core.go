@@ -144,7 +144,9 @@ func (c *Core) Apply(r txns.Record) {
 		t = &txn{id: r.ID, lastEpoch: txns.NoEpoch}
 		c.ids[r.ID] = t
 	}
-	t.stored, t.State, t.unmarked = true, *r.State, nil
+	t.stored = true
+	t.State = *r.State
+	t.unmarked = nil
 	if t.Status.Preparing() {
 		t.unmarked = make(map[messages.TopicPartition]struct{}, len(t.Partitions))
 		for _, p := range t.Partitions {

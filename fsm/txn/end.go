@@ -49,7 +49,9 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 func (c *Core) checkCommittable(t *txn) error {
 	for _, p := range t.Partitions {
 		mirrored, stoppedAt := c.mirroring(p.Topic)
-		if before, known := t.stoppedAt[p.Topic]; before != stopNotSeen && (mirrored || (known && stoppedAt > before)) {
+		before, known := t.stoppedAt[p.Topic]
+		mirroringStarted := mirrored || (known && stoppedAt > before)
+		if before != stopNotSeen && mirroringStarted {
 			return fmt.Errorf("%w: mirroring of topic %s has started since the transaction wrote to it",
 				messages.ErrTransactionAbortable, p.Topic)
 		}
@@ -73,8 +75,9 @@ func (t *txn) validateEnd(r txns.End) (done bool, err error) {
 	// transaction.version 2. Otherwise this could happen: an older client fences the sender and
 	// completes a transaction in the next epoch. The fenced sender's request then has the previous
 	// epoch, looks like a retry, and succeeds.
-	isRetry := (idRotated || t.Epoch == r.Epoch+1) && t.Version.Bumps() &&
-		(t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort)
+	hasPreviousEpoch := idRotated || t.Epoch == r.Epoch+1
+	isComplete := t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort
+	isRetry := hasPreviousEpoch && t.Version.Bumps() && isComplete
 	switch {
 	case t.busy():
 		return false, concurrentError(t)
@@ -195,7 +198,8 @@ func (c *Core) emitMarkers(now int64, t *txn) {
 // need it. Duplicate and late reports are ignored.
 func (c *Core) Marked(now int64, id string, number int64, partitions ...messages.TopicPartition) Effects {
 	t := c.ids[id]
-	if t == nil || t.marking != number || !t.Status.Preparing() || t.pending || len(t.unmarked) == 0 {
+	isCurrentMarking := t != nil && t.marking == number && t.Status.Preparing()
+	if !isCurrentMarking || t.pending || len(t.unmarked) == 0 {
 		return Effects{}
 	}
 	for _, p := range partitions {

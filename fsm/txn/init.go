@@ -52,7 +52,8 @@ func (c *Core) handleInitProducerID(now int64, ticket Ticket, r txns.Init) {
 // must have the current producer ID, or the previous ID with an exhausted epoch, as in a retry of
 // the request that replaced the ID. Any p is accepted if the transactional ID is new.
 func (t *txn) acceptsProducer(p txns.Producer) bool {
-	return t.Epoch == txns.NoEpoch || p.ID == t.ID || (p.ID == t.PreviousID && isEpochExhausted(p.Epoch))
+	retriesRotation := p.ID == t.PreviousID && isEpochExhausted(p.Epoch)
+	return t.Epoch == txns.NoEpoch || p.ID == t.ID || retriesRotation
 }
 
 // bumpEpoch assigns the next epoch, or a new producer ID if the epochs are exhausted.

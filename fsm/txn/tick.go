@@ -53,5 +53,6 @@ func (c *Core) Expire(now int64) Effects {
 // isIdleFor reports whether the ID has no transaction, and has not changed for the given time.
 func (t *txn) isIdleFor(now, millis int64) bool {
 	idle := t.Status == txns.Empty || t.Status == txns.CompleteCommit || t.Status == txns.CompleteAbort
-	return t.stored && !t.pending && idle && now-t.UpdatedMillis >= millis
+	isSettled := t.stored && !t.pending
+	return isSettled && idle && now-t.UpdatedMillis >= millis
 }
