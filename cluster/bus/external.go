@@ -44,8 +44,9 @@ func (e External) Validate() error {
 	}
 	for i, text := range e.URLs {
 		u, err := url.Parse(text)
+		isNATSURL := err == nil && u.Host != "" && (u.Scheme == "nats" || u.Scheme == "tls")
 		switch {
-		case err != nil || u.Host == "" || (u.Scheme != "nats" && u.Scheme != "tls"):
+		case !isNATSURL:
 			// Omit the URL, which may contain a secret.
 			bad("NATS server %d isn't nats://host:port or tls://host:port", i+1)
 		case u.User != nil:

@@ -64,7 +64,8 @@ func (o ClusterOptions) replicationNetwork(self messages.NodeID, local string, e
 		reachable = append([]string{n.Listen}, reachable...)
 	}
 	n.Advertise = cmp.Or(o.ReplicationAdvertise, net.JoinHostPort(firstSpecificHost(reachable), "0"))
-	plaintextAllowed := !encrypted && (o.AllowClear || (isLoopback(n.Listen) && isLoopback(n.Advertise)))
+	isLocal := isLoopback(n.Listen) && isLoopback(n.Advertise)
+	plaintextAllowed := !encrypted && (o.AllowClear || isLocal)
 	n.SelfSigned = o.External != nil && o.TLSCert == "" && !plaintextAllowed
 	return n
 }

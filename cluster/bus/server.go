@@ -214,7 +214,8 @@ func natsOptions(o ServerOptions) (*server.Options, error) {
 	options.StoreDir = c.StoreDir
 	options.JetStreamMaxStore = natsStoreMax
 	options.JetStreamMaxMemory = natsMemoryMax
-	options.SyncInterval, options.SyncAlways = c.SyncInterval, c.SyncInterval == 0
+	options.SyncInterval = c.SyncInterval
+	options.SyncAlways = c.SyncInterval == 0
 	return options, nil
 }
 

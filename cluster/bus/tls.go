@@ -72,11 +72,8 @@ func (o ClusterOptions) verifyRoute(s tls.ConnectionState, roots *x509.CertPool)
 	for _, c := range s.PeerCertificates[1:] {
 		intermediates.AddCert(c)
 	}
-	if _, err := leaf.Verify(x509.VerifyOptions{
-		DNSName:       s.ServerName,
-		Roots:         roots,
-		Intermediates: intermediates,
-	}); err != nil || s.ServerName != "" {
+	options := x509.VerifyOptions{DNSName: s.ServerName, Roots: roots, Intermediates: intermediates}
+	if _, err := leaf.Verify(options); err != nil || s.ServerName != "" {
 		return err
 	}
 	err := errors.New("the peer has an IP address that cluster.peers does not list")

@@ -28,9 +28,8 @@ type entry struct {
 
 // with returns the census of newer inventories.
 func (c census) with(inventories map[messages.NodeID]quarantine.Inventory) census {
-	if maps.EqualFunc(c.inventories, inventories, func(a, b quarantine.Inventory) bool {
-		return a.Version == b.Version
-	}) {
+	sameVersion := func(a, b quarantine.Inventory) bool { return a.Version == b.Version }
+	if maps.EqualFunc(c.inventories, inventories, sameVersion) {
 		return c
 	}
 	entries := map[string]entry{}

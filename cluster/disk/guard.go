@@ -175,7 +175,8 @@ func (g *Guard) try(w Write) (route Route, retry <-chan struct{}, err error) {
 		case id == g.self:
 			return Route{}, nil, low
 		default:
-			route.Skip, route.Cause = append(route.Skip, id), a.refusal(w.Reserve)
+			route.Skip = append(route.Skip, id)
+			route.Cause = a.refusal(w.Reserve)
 		}
 	}
 	if low != nil && roomy < w.Quorum {

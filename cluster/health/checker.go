@@ -180,7 +180,8 @@ func (c *Checker) callJetStream(ctx context.Context) error {
 // cannot start on a failing disk, so the node then stays up unless the others have taken over. A fault that all nodes
 // share thus causes no restart loop.
 func (c *Checker) countBroken(serverErr, diskErr error) {
-	if serverErr == nil || errors.Is(serverErr, bus.ErrJournalDiskFull) || (diskErr != nil && !c.Dispensable()) {
+	isBroken := serverErr != nil && !errors.Is(serverErr, bus.ErrJournalDiskFull)
+	if !isBroken || (diskErr != nil && !c.Dispensable()) {
 		c.broken = 0
 		return
 	}

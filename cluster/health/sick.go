@@ -193,9 +193,8 @@ func (m *Monitor) CheckJournal() error {
 			return fmt.Errorf("it makes no progress in the journal (shard %s)", journal.ShardName(s.ID()))
 		}
 	}
-	if slices.ContainsFunc(replica.DecodeBehind(m.Journal.Behind()), func(key messages.PartitionKey) bool {
-		return key.TopicID == messages.MetadataTopicID
-	}) {
+	isMetadata := func(key messages.PartitionKey) bool { return key.TopicID == messages.MetadataTopicID }
+	if slices.ContainsFunc(replica.DecodeBehind(m.Journal.Behind()), isMetadata) {
 		return errors.New("its metadata log is out of sync")
 	}
 	return nil

@@ -95,7 +95,8 @@ func parseCluster(stored map[string]string) (BootstrapResult, error) {
 		return BootstrapResult{}, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 	}
 	shards, err := strconv.ParseInt(cmp.Or(stored[metaShards], strconv.Itoa(legacyShards)), 10, 32)
-	if err != nil || shards < 1 || shards > journal.ShardsMax || shards&(shards-1) != 0 {
+	isValidCount := shards >= 1 && shards <= journal.ShardsMax && shards&(shards-1) == 0
+	if err != nil || !isValidCount {
 		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the shard count %q, which is not a power of two up "+
 			"to 64; mirror the cluster into a new one with its previous build",
 			cluster.ErrBadOption, MetadataJournal, stored[metaShards])

@@ -74,8 +74,9 @@ type period struct {
 func (t *livenessTable) notePasses(n *nodeLiveness, b *Heartbeat) {
 	previous := &n.heartbeat
 	for stage, passed := range b.Checks.Passed {
-		if (passed > 0 && passed != previous.Checks.Passed[stage]) || previous.Number == 0 ||
-			(previous.Starting && !b.Starting) {
+		hasPassed := passed > 0 && passed != previous.Checks.Passed[stage]
+		hasStarted := previous.Starting && !b.Starting
+		if hasPassed || previous.Number == 0 || hasStarted {
 			n.passedIn[stage] = t.periods[stage].number
 		}
 	}

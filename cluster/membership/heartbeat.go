@@ -164,7 +164,8 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
-	b.Number, b.Leads = r.readUvarint(), int(int32(r.readUvarint()))
+	b.Number = r.readUvarint()
+	b.Leads = int(int32(r.readUvarint()))
 	n := r.readUvarint()
 	if n > shardsMax {
 		return nil, fmt.Errorf("%w: %d shards", errInvalidHeartbeat, n)

@@ -358,7 +358,8 @@ func (m *Membership) sendHeartbeat(final bool) {
 	b.Starting = m.starting
 	b.Leaving = m.leaving || final
 	now := m.opts.Clock.Now()
-	b.Hears, b.Unreachable = m.table.recentlyHeard(now), m.table.unreachable(now)
+	b.Hears = m.table.recentlyHeard(now)
+	b.Unreachable = m.table.unreachable(now)
 	b.Yields = m.table.yields
 	changed := m.table.recordOwnHeartbeat(now, &b)
 	m.mu.Unlock()

@@ -86,7 +86,8 @@ func checkPeerClusterID(ctx context.Context, s *bus.Server, conn *nats.Conn, clk
 			return context.Cause(ctx)
 		}
 		var other nodeStatus
-		if err == nil && len(m.Data) > 0 && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
+		responded := err == nil && len(m.Data) > 0
+		if responded && json.Unmarshal(m.Data, &other) == nil && other.requiredID() != "" {
 			if self.conflictsWith(other) {
 				return fmt.Errorf("node %d %s, but node %d belongs to cluster %s: %w",
 					s.Node(), self.describeRequiredID(), other.Node, other.requiredID(), ErrForeignCluster)

@@ -73,7 +73,8 @@ func (t *Transport) listen(ctx context.Context) error {
 
 func (t *Transport) allowsPlaintext(a net.Addr) bool {
 	tcp, ok := a.(*net.TCPAddr)
-	return t.serverTLS == nil && (t.network.AllowClear || (ok && tcp.IP.IsLoopback()))
+	isLocal := ok && tcp.IP.IsLoopback()
+	return t.serverTLS == nil && (t.network.AllowClear || isLocal)
 }
 
 const selfSignedName = "kagami-peer"

@@ -159,8 +159,8 @@ func (c choice) start() int64 {
 // an earlier topic with the same name. A log that has lost its topic ID or creation offset is
 // accepted only if checkpointed is true, meaning that its node has a checkpoint for want.
 func belongsTo(have, want messages.PartitionKey, checkpointed bool) bool {
-	return have == want ||
-		(checkpointed && have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID))
+	hasLostIdentity := have.CreatedAt == 0 && (have.TopicID.IsZero() || have.TopicID == want.TopicID)
+	return have == want || (checkpointed && hasLostIdentity)
 }
 
 // verify scans the log and records in c where its intact prefix ends. The prefix also ends before
@@ -186,7 +186,9 @@ func (c *logCopy) verify(check func([]byte) error) {
 		}
 		if rejected = check(b); rejected == nil {
 			c.noteJump(h)
-			c.last, c.end, c.bytes = h, h.LastOffset()+1, c.bytes+int64(len(b))
+			c.last = h
+			c.end = h.LastOffset() + 1
+			c.bytes += int64(len(b))
 		}
 		return rejected == nil
 	})
@@ -212,8 +214,8 @@ func (c *logCopy) betterThan(other *logCopy) bool {
 // batch. It compares only batches above c's checkpoint. Earlier batches are committed, so they can
 // differ only because of compaction.
 func (c *logCopy) contradicts(shorter *logCopy) (differs bool) {
-	if shorter.bytes == 0 || shorter.end > c.end || shorter.end <= max(c.start, c.checkpoint.State.LogEnd) ||
-		c.last == shorter.last {
+	isComparable := shorter.bytes != 0 && shorter.end <= c.end && shorter.end > max(c.start, c.checkpoint.State.LogEnd)
+	if !isComparable || c.last == shorter.last {
 		return false
 	}
 	_ = c.log.Scan(max(c.start, c.checkpoint.State.LogEnd), func(h batch.Header, _ []byte) bool {

@@ -34,7 +34,8 @@ func (c *logCopy) noteJump(h batch.Header) {
 	c.lastFrom = c.end
 	j := jump{Header: h, previousEpoch: c.last.LeaderEpoch, gap: h.BaseOffset > c.end && h.BaseOffset-h.Hole() != c.end}
 	j.wildEpoch = int64(h.LeaderEpoch) > int64(max(c.knownEpoch, j.previousEpoch))+epochLagMax
-	if h.LastOffset() >= c.log.Flushed && (j.gap || c.bytes == 0 || h.LeaderEpoch != j.previousEpoch) {
+	continues := !j.gap && c.bytes != 0 && h.LeaderEpoch == j.previousEpoch
+	if h.LastOffset() >= c.log.Flushed && !continues {
 		c.jumps[c.end] = j
 	}
 }
@@ -82,7 +83,9 @@ func (c *logCopy) firstRefuted(copies []*logCopy) (offset int64, ok bool) {
 		twins := all[from]
 		outvoted := len(twins) > 1 && twins[0].Header == twins[1].Header
 		refutes := func(t twin) bool {
-			return t.certain || (j.gap && t.BaseOffset <= from) || (j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch)
+			refutesGap := j.gap && t.BaseOffset <= from
+			refutesEpoch := j.wildEpoch && t.LeaderEpoch < j.LeaderEpoch
+			return t.certain || refutesGap || refutesEpoch
 		}
 		if !j.confirmedBy(twins) && (outvoted || slices.ContainsFunc(twins, refutes)) {
 			return from, true
@@ -100,7 +103,8 @@ func (c *logCopy) doubt(copies []*logCopy, committedEnd int64) string {
 		j := c.jumps[from]
 		twins := all[from]
 		unbounded := j.gap && from == c.lastFrom && c.end != committedEnd
-		if !j.confirmedBy(twins) && (len(twins) > 0 || unbounded || j.wildEpoch) {
+		isSuspect := len(twins) > 0 || unbounded || j.wildEpoch
+		if !j.confirmedBy(twins) && isSuspect {
 			return fmt.Sprintf("no other copy confirms offset %d and leader epoch %d for the batch expected "+
 				"at offset %d", j.BaseOffset, j.LeaderEpoch, from)
 		}

@@ -109,7 +109,8 @@ func (f FirstStart) endOrphanedTransactions(ctx context.Context, r *replica.Repl
 			}
 		}
 		bumped := s.Epoch == txn.ProducerEpoch+1
-		if slices.Contains(s.Partitions, tp) && (s.Epoch == txn.ProducerEpoch || (bumped && s.Status.Preparing())) {
+		isSameTransaction := s.Epoch == txn.ProducerEpoch || (bumped && s.Status.Preparing())
+		if slices.Contains(s.Partitions, tp) && isSameTransaction {
 			continue
 		}
 		producer, _ := r.Log().Producer(txn.ProducerID)

@@ -132,7 +132,9 @@ func (c *logCopy) replayMetadata() {
 			}
 			return
 		}
-		c.snapshot, c.image, c.start = snapshot, snapshot, snapshot.Offset()+1
+		c.snapshot = snapshot
+		c.image = snapshot
+		c.start = snapshot.Offset() + 1
 		c.verify(func(b []byte) error {
 			step, err := c.image.Replay(b)
 			if err == nil {

@@ -175,7 +175,8 @@ func (p *Plan) writeMetadata(
 		return nil, err
 	}
 	claim := wire.NewPtrControllerClaimRecord()
-	claim.NodeID, claim.Epoch = int32(p.Node), max(p.image().ControllerEpoch(), log.LatestEpoch())+1
+	claim.NodeID = int32(p.Node)
+	claim.Epoch = max(p.image().ControllerEpoch(), log.LatestEpoch()) + 1
 	for records := range slices.Chunk(append([]metadata.Record{claim}, change.Records...), recordsPerChange) {
 		b, err := metadata.EncodeChange(metadata.Change{
 			Records:   records,
@@ -197,8 +198,11 @@ func (p *Plan) writeMetadata(
 // at the given epoch.
 func (c choice) checkpoint(log persistence.Log, leader messages.NodeID, epoch int32) checkpoint.Record {
 	s := c.newest.State
-	s.Node, s.Epoch, s.LogStart, s.LogEnd, s.ModeOffset = leader, epoch, log.LogStart(), log.End(),
-		min(s.ModeOffset, log.End())
+	s.Node = leader
+	s.Epoch = epoch
+	s.LogStart = log.LogStart()
+	s.LogEnd = log.End()
+	s.ModeOffset = min(s.ModeOffset, log.End())
 	return checkpoint.Record{Key: c.Key, State: s, Truncations: c.newest.Truncations}
 }
 

@@ -54,7 +54,8 @@ func describe(node messages.NodeID, t *metadata.Topic, index int32, previous *me
 		p.Added = p.Assigned && !slices.Contains(old.Partitions[index].Holders(), node)
 	} else {
 		// A partition that was added to a topic is newer than its key says.
-		p.New, p.CreatedFrom = true, max(t.CreatedAt, previous.Offset()+1)
+		p.New = true
+		p.CreatedFrom = max(t.CreatedAt, previous.Offset()+1)
 	}
 	return p
 }

@@ -207,8 +207,8 @@ func (d *applier) checkpoint(s journal.State) checkpoint.Record {
 // applyTruncation quarantines the records that op removes and truncates the log. It first
 // checkpoints the truncation as pending, so that recovery can finish it after a crash.
 func (d *applier) applyTruncation(next journal.State, op journal.Operation) (persistence.Truncation, error) {
-	if (op.Kind == journal.OpTruncate && op.Offset >= d.log.End()) ||
-		(op.Kind == journal.OpRestartAt && d.log.LogStart() == op.Offset && d.log.End() == op.Offset) {
+	truncatesNothing := op.Kind == journal.OpTruncate && op.Offset >= d.log.End()
+	if truncatesNothing || (op.Kind == journal.OpRestartAt && d.isEmptyAt(op.Offset)) {
 		return persistence.Truncation{From: d.log.End(), To: d.log.End()}, nil // nothing to remove
 	}
 	if err := d.quarantineTruncated(op, next); err != nil {
@@ -253,6 +253,11 @@ func (d *applier) applyTruncation(next journal.State, op journal.Operation) (per
 		return nil
 	}
 	return persistence.Truncation{}, d.failed
+}
+
+// isEmptyAt reports whether the log starts and ends at offset.
+func (d *applier) isEmptyAt(offset int64) bool {
+	return d.log.LogStart() == offset && d.log.End() == offset
 }
 
 // finishTruncation performs a truncation that is checkpointed as pending, and then checkpoints its

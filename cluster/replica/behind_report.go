@@ -105,7 +105,8 @@ func DecodeBehind(b []byte) []messages.PartitionKey {
 	for ; len(b) >= behindKeySize; b = b[behindKeySize:] {
 		var key messages.PartitionKey
 		copy(key.TopicID[:], b)
-		key.CreatedAt, key.Partition = int64(binary.BigEndian.Uint64(b[16:])), int32(binary.BigEndian.Uint32(b[24:]))
+		key.CreatedAt = int64(binary.BigEndian.Uint64(b[16:]))
+		key.Partition = int32(binary.BigEndian.Uint32(b[24:]))
 		out = append(out, key)
 	}
 	slices.SortFunc(out, compareKeys)

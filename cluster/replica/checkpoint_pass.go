@@ -10,6 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/cluster/checkpoint"
 	"kagami/cluster/journal"
 	"kagami/fsm/catchup"
 	"kagami/internal/parallel"
@@ -178,8 +179,7 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.markDirtyLocked()
 		return true, nil
 	}
-	if err == nil && (o.local.state.TruncatedAt != cp.State.TruncatedAt ||
-		o.local.durable.Sequence > cp.State.Sequence || o.catchUp.CaughtUp() == cp.Behind || o.local.failed != nil) {
+	if err == nil && o.hasChangedSinceLocked(cp) {
 		err = o.local.log.Flush()
 		cp = o.checkpointLocked()
 	}
@@ -197,4 +197,11 @@ func (o *replicatedOrderer) flushAndCheckpoint() (keepPosition bool, err error) 
 		o.deleteTailsLocked(cp.State.LogEnd)
 	}
 	return false, err
+}
+
+// hasChangedSinceLocked reports whether the replica was truncated, was checkpointed further or has changed its status
+// since cp was taken, or has failed.
+func (o *replicatedOrderer) hasChangedSinceLocked(cp checkpoint.Record) bool {
+	return o.local.state.TruncatedAt != cp.State.TruncatedAt || o.local.durable.Sequence > cp.State.Sequence ||
+		o.catchUp.CaughtUp() == cp.Behind || o.local.failed != nil
 }

@@ -130,8 +130,9 @@ func fetchSnapshot(
 		case name != "" && name != chunk.GetName():
 			return "", nil, fmt.Errorf("snapshot %s came instead of %s", chunk.GetName(), name)
 		}
-		if name, content = chunk.GetName(), append(content,
-			chunk.GetData()...); int64(len(content)) >= chunk.GetSize() {
+		name = chunk.GetName()
+		content = append(content, chunk.GetData()...)
+		if int64(len(content)) >= chunk.GetSize() {
 			return name, content, nil
 		}
 		if len(chunk.GetData()) == 0 {

@@ -146,10 +146,11 @@ func (o *replicatedOrderer) readWholeLog(ctx context.Context, peer copier) error
 			return err
 		}
 		next := p.state.LogStart
-		if err := eachBatch(p.batches, func(h batch.Header, b []byte) error {
+		verify := func(h batch.Header, b []byte) error {
 			next = h.LastOffset() + 1
 			return batch.CheckCRC(b)
-		}); err != nil && len(p.batches) > 0 {
+		}
+		if err := eachBatch(p.batches, verify); err != nil && len(p.batches) > 0 {
 			// Only a non-empty response can be corrupt. A request below the peer's log
 			// start legitimately returns no batches.
 			return err

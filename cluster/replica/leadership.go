@@ -33,7 +33,8 @@ func (r claimant) Ready() bool { return r.order.ready() }
 
 func (r claimant) Leads(epoch int32, writable bool) bool {
 	s := r.State()
-	return r.Replica.Leads() && s.LeaderEpoch == epoch && (!writable || s.Mode == messages.ModeWritable)
+	fitsMode := !writable || s.Mode == messages.ModeWritable
+	return r.Replica.Leads() && s.LeaderEpoch == epoch && fitsMode
 }
 
 func (r claimant) Lead(ctx context.Context, epoch int32, writable bool) error {

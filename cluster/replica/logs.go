@@ -135,8 +135,9 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 		}
 		disk[tp] = info
 		_, quarantined := img.Quarantined(info.Key)
-		if t := img.Topic(tp.Topic); t != nil && int(tp.Partition) < len(t.Partitions) &&
-			(!quarantined || t.CreatedAt == info.Key.CreatedAt) {
+		t := img.Topic(tp.Topic)
+		partitionExists := t != nil && int(tp.Partition) < len(t.Partitions)
+		if partitionExists && (!quarantined || t.CreatedAt == info.Key.CreatedAt) {
 			continue
 		}
 		if info.Key.CreatedAt > img.Offset() {
@@ -157,8 +158,8 @@ func (d *logDirectory) deleteStrayLogs(ctx context.Context, img *metadata.Image)
 	d.mu.Unlock()
 	err := d.checkpoints.Forget(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
-		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() ||
-			(t != nil && t.CreatedAt == key.CreatedAt)
+		topicExists := t != nil && t.CreatedAt == key.CreatedAt
+		return key.TopicID == messages.MetadataTopicID || key.CreatedAt > img.Offset() || topicExists
 	})
 	if err != nil {
 		d.log.Error("removing checkpoints of deleted topics failed", zap.Error(err))
@@ -195,7 +196,8 @@ func (d *logDirectory) deleteStaleLog(ctx context.Context, want persistence.Info
 // creation offset, because a recreated topic can reuse the ID. Deleting the log is safe there,
 // because a log without a checkpoint is copied from a peer anyway.
 func (d *logDirectory) belongsToOtherTopic(have, want messages.PartitionKey) bool {
-	if have.TopicID.IsZero() || (have.TopicID == want.TopicID && have.CreatedAt == 0 && d.replicated) {
+	lacksCreationOffset := have.TopicID == want.TopicID && have.CreatedAt == 0
+	if have.TopicID.IsZero() || (lacksCreationOffset && d.replicated) {
 		_, known := d.checkpoints.Peek(want)
 		return !known
 	}

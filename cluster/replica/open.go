@@ -113,7 +113,8 @@ func (o *opener) Update(ctx context.Context, g reconcile.Group) {
 			tasks[i] = openTask{Partition: p, info: infoOf(p.Topic, p.Index), next: next[p.Topic.Name], created: p.New}
 			if have := o.topics.named(p.Topic.Name); have != nil && int(p.Index) < len(have.failed) {
 				if e, ok := errors.AsType[openError](have.failed[p.Index]); ok {
-					tasks[i].created, tasks[i].Added = e.created, e.added
+					tasks[i].created = e.created
+					tasks[i].Added = e.added
 				}
 			}
 			o.update(ctx, &tasks[i])

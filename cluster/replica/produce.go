@@ -182,8 +182,8 @@ func (r *Replica) checkClientBatch(
 
 // continues reports whether h is the next batch of the same producer epoch and transaction after before.
 func continues(before, h batch.Header) bool {
-	return h.ProducerEpoch == before.ProducerEpoch && h.IsTransactional() == before.IsTransactional() &&
-		before.LastSequence() < math.MaxInt32 && h.BaseSequence == before.LastSequence()+1
+	isNextSequence := before.LastSequence() < math.MaxInt32 && h.BaseSequence == before.LastSequence()+1
+	return h.ProducerEpoch == before.ProducerEpoch && h.IsTransactional() == before.IsTransactional() && isNextSequence
 }
 
 // produceCall is a call of AppendClient.

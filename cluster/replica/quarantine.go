@@ -279,7 +279,8 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
 		_, outlivesTopic := img.Quarantined(key)
-		return !outlivesTopic && key.CreatedAt <= img.Offset() && (t == nil || t.CreatedAt != key.CreatedAt)
+		topicExists := t != nil && t.CreatedAt == key.CreatedAt
+		return !outlivesTopic && key.CreatedAt <= img.Offset() && !topicExists
 	})
 	if err != nil {
 		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now",
@@ -311,9 +312,8 @@ func (rs *Replicas) ResolveQuarantine() (err error) {
 	}
 	for key := range rs.quarantine.Undecided() {
 		if r, _, _ := rs.lookup(key); r != nil {
-			if failed := r.quarantineRange(func() quarantine.Request {
-				return quarantine.Request{}
-			}); !errors.Is(failed, errBehind) {
+			emptyRequest := func() quarantine.Request { return quarantine.Request{} }
+			if failed := r.quarantineRange(emptyRequest); !errors.Is(failed, errBehind) {
 				err = errors.Join(err, failed)
 			}
 		}

@@ -174,7 +174,9 @@ func (q *nodeQuarantine) newRaiseLogStart(
 ) journal.Operation {
 	op := journal.Operation{Kind: journal.OpRaiseLogStart, Offset: offset}
 	if first := q.firstRetainedOffset(log, offset, why.SourceEnd, policies); first < offset {
-		op.Base, op.End, op.Reason = first, q.clock.Now().UnixMilli(), encodeRemoval(why)
+		op.Base = first
+		op.End = q.clock.Now().UnixMilli()
+		op.Reason = encodeRemoval(why)
 	}
 	return op
 }

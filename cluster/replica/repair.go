@@ -233,11 +233,12 @@ func (o *replicatedOrderer) applyChunk(p copyChunk, offset int64) (next int64, e
 		}
 		c.Start = min(c.Start, h.BaseOffset)
 	}
-	if err := o.update(func() (err error) {
+	store := func() (err error) {
 		c.Incompatible = o.copy.missesTombstones(o.local.log, p)
 		next, err = o.catchUp.Copy(c, chunkWriter{o, p})
 		return err
-	}); err != nil {
+	}
+	if err := o.update(store); err != nil {
 		return 0, fmt.Errorf("copy %s from node %d: %w", o.local.key, p.from, err)
 	}
 	return next, nil

@@ -94,7 +94,8 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	o.Logger = o.Logger.Named("replicas")
 	ctx, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	rs := &Replicas{opts: o, log: o.Logger, stop: stop}
-	rs.byName, rs.byID = make(map[string]*topicReplicas), make(map[messages.TopicID]*topicReplicas)
+	rs.byName = make(map[string]*topicReplicas)
+	rs.byID = make(map[messages.TopicID]*topicReplicas)
 	if o.Quarantine != nil {
 		rs.quarantine = &nodeQuarantine{Store: o.Quarantine, clock: o.Clock, log: rs.log}
 		rs.running.Go(func() { rs.sweepQuarantine(ctx) })
@@ -126,7 +127,10 @@ func (rs *Replicas) awaitPartition(ctx context.Context, key messages.PartitionKe
 	}
 	return rs.Expedite(ctx, key, func(opened int64) bool {
 		_, t, ok := rs.lookup(key)
-		return ok || (opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt))
+		if ok {
+			return true
+		}
+		return opened >= key.CreatedAt && (t == nil || t.topic.CreatedAt > key.CreatedAt)
 	})
 }
 
@@ -137,7 +141,8 @@ func (rs *Replicas) Apply(d metadata.Delta) {
 	for name := range d.Topics {
 		old := d.Old.Topic(name)
 		t := d.New.Topic(name)
-		if rs.opts.Replicator != nil && old != nil && t != nil && old.Desired != t.Desired {
+		desiredChanged := old != nil && t != nil && old.Desired != t.Desired
+		if rs.opts.Replicator != nil && desiredChanged {
 			rs.opts.Replicator.noteRoleChange()
 		}
 	}

@@ -79,7 +79,9 @@ func (o *replicatedOrderer) stage(
 	o.history.generation = op.Generation
 	o.history.base = op.Base
 	commit := op
-	commit.Kind, commit.Size, commit.Digest = journal.OpCommit, int32(len(op.Batches)), batch.Digest(op.Batches)
+	commit.Kind = journal.OpCommit
+	commit.Size = int32(len(op.Batches))
+	commit.Digest = batch.Digest(op.Batches)
 	err := o.stageOnQuorum(ctx, commit, c.replicasMin, c.route.Skip)
 	switch {
 	case err == nil:
@@ -104,8 +106,9 @@ func (o *replicatedOrderer) stage(
 // the journal is expected to accept them.
 func (o *replicatedOrderer) shouldStage(op journal.Operation, route disk.Route) bool {
 	opts := &o.rep.opts
-	if op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic) ||
-		(len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal) || len(op.Batches) > opts.StageBytesMax {
+	isInternal := op.Class == messages.ClassInternal || messages.IsInternalTopic(o.local.tp.Topic)
+	prefersJournal := len(op.Batches) < opts.stageBytesMin && !route.AvoidJournal
+	if isInternal || prefersJournal || len(op.Batches) > opts.StageBytesMax {
 		return false
 	}
 	_, verdict := journal.Decide(o.State(), 0, op)
@@ -138,8 +141,8 @@ func (o *replicatedOrderer) stageOnQuorum(
 	var requests sync.WaitGroup
 	for i, id := range followers {
 		requests.Go(func() {
-			if errs[i] = rep.opts.Stager.Stage(ctx, id, journal.Entry{Key: o.local.key, Op: commit}); errs[i] != nil &&
-				ctx.Err() != nil {
+			errs[i] = rep.opts.Stager.Stage(ctx, id, journal.Entry{Key: o.local.key, Op: commit})
+			if errs[i] != nil && ctx.Err() != nil {
 				errs[i] = context.Cause(ctx)
 			}
 		})

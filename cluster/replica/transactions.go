@@ -42,7 +42,8 @@ func (g *txnGuards) GuardTxn(p txns.Producer, v txns.Version, sequence int32) *p
 	if guard == nil || guard.Epoch != p.Epoch {
 		guard = &persistence.TxnGuard{Epoch: p.Epoch, Version: v, LowestSequence: sequence}
 		if g.byID == nil {
-			g.byID, g.users = map[int64]*persistence.TxnGuard{}, map[*persistence.TxnGuard]int{}
+			g.byID = map[int64]*persistence.TxnGuard{}
+			g.users = map[*persistence.TxnGuard]int{}
 		}
 		g.byID[p.ID] = guard
 	}
@@ -59,12 +60,14 @@ func (g *txnGuards) ReleaseTxn(id int64, guard *persistence.TxnGuard) {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.users[guard]--; g.users[guard] > 0 {
+	g.users[guard]--
+	if g.users[guard] > 0 {
 		return
 	}
 	delete(g.users, guard)
 	e, ok := g.log.Producer(id)
-	if g.byID[id] == guard && ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch {
+	hasFirstBatch := ok && e.TxnFirstOffset != messages.NoOffset && e.ProducerEpoch == guard.Epoch
+	if g.byID[id] == guard && hasFirstBatch {
 		// The guard protects a transaction only until its first batch is in the log. That has
 		// happened, so drop the guard.
 		delete(g.byID, id)
@@ -102,8 +105,11 @@ func (g *txnGuards) HoldsTxn(p txns.Producer, guard *persistence.TxnGuard) bool 
 func (g *txnGuards) EndTxnGuard(m txns.Marker) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if guard := g.byID[m.ID]; guard != nil &&
-		(guard.Epoch < m.Epoch || (guard.Epoch == m.Epoch && !m.Version.Bumps())) {
+	guard := g.byID[m.ID]
+	if guard == nil {
+		return
+	}
+	if guard.Epoch < m.Epoch || (guard.Epoch == m.Epoch && !m.Version.Bumps()) {
 		delete(g.byID, m.ID)
 	}
 }

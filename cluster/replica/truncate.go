@@ -77,7 +77,8 @@ func (t *truncationReport) ReconcileTruncations(
 	hash := mirrorHash(mirror)
 	t.truncationsStored.Store(&checkpoint.Truncations{Mirror: hash, Truncation: stored})
 	c := t.truncationsAtOpen.Load()
-	if c == nil || c.Mirror != hash || (c.Records <= stored.Records && c.Bytes <= stored.Bytes) {
+	isSameMirror := c != nil && c.Mirror == hash
+	if !isSameMirror || (c.Records <= stored.Records && c.Bytes <= stored.Bytes) {
 		return persistence.Truncation{}
 	}
 	return persistence.Truncation{
@@ -203,7 +204,9 @@ func (r *Replica) truncateLocked(
 			Offset: offset,
 		})))
 	}
-	if c := done.Truncation; err == nil && (c.Records > 0 || c.Bytes > 0 || c.From != c.To) {
+	c := done.Truncation
+	logChanged := c.Records > 0 || c.Bytes > 0 || c.From != c.To
+	if err == nil && logChanged {
 		r.logger.Info("truncated or reset the partition log", zap.Stringer("op", kind), zap.Stringer("reason", why),
 			zap.String(messages.FieldTopic, r.tp.Topic), zap.Int32(messages.FieldPartition, r.tp.Partition),
 			zap.Int64("old_end", c.To), zap.Int64("new_end", c.From), zap.Int64("removed_records", c.Records),

@@ -86,8 +86,9 @@ func (o *replicatedOrderer) candidateLocked() (Candidate, error) {
 	s := o.local.state
 	log := o.local.log
 	known := max(s.LogEnd, o.journalEnd)
-	s.LogStart, s.LogEnd, s.Epoch = min(max(s.LogStart, log.LogStart()), log.End()), log.End(), max(s.Epoch,
-		log.LatestEpoch())
+	s.LogStart = min(max(s.LogStart, log.LogStart()), log.End())
+	s.LogEnd = log.End()
+	s.Epoch = max(s.Epoch, log.LatestEpoch())
 	return Candidate{
 		Node:        o.rep.opts.Node,
 		State:       s,
@@ -159,8 +160,9 @@ func (o *replicatedOrderer) adoptElectionLocked(e UncleanElection) error {
 			continue
 		}
 		next, verdict := journal.Decide(now.State, k.Position, k.Op)
-		if verdict != journal.Accepted || k.Op.Kind != journal.OpUncleanElection || next.Node != now.Node ||
-			next.LogEnd != now.State.LogEnd {
+		isAcceptedElection := verdict == journal.Accepted && k.Op.Kind == journal.OpUncleanElection
+		electsThisLog := next.Node == now.Node && next.LogEnd == now.State.LogEnd
+		if !isAcceptedElection || !electsThisLog {
 			break
 		}
 		o.local.state = next
@@ -181,5 +183,7 @@ func (o *replicatedOrderer) lacksElectedLogLocked(op journal.Operation) bool {
 		return false
 	}
 	compacted, err := o.local.log.CleanerDependsOn(op.End)
-	return compacted || err != nil || op.Base < max(s.TruncatedAt, 1) || op.End > s.LogEnd || op.Offset < s.LogStart
+	mayHaveDiverged := op.Base < max(s.TruncatedAt, 1)
+	lacksRecords := op.End > s.LogEnd || op.Offset < s.LogStart
+	return compacted || err != nil || mayHaveDiverged || lacksRecords
 }

@@ -50,5 +50,6 @@ func (g *writeGate) follow(key messages.PartitionKey, t *metadata.Topic) (change
 	gone := t == nil || t.Key(key.Partition) != key
 	changed = g.force(gone || t.Desired == messages.DesiredActive || t.Desired == messages.DesiredPaused)
 	g.writeFenced.Store(!gone && t.IsWriteFenced())
-	return (!gone && t.Desired == messages.DesiredNone && g.admit(true)) || changed
+	isOrdinary := !gone && t.Desired == messages.DesiredNone
+	return (isOrdinary && g.admit(true)) || changed
 }

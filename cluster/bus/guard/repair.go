@@ -89,7 +89,8 @@ func (g *Guard) repairGroup(dir string, p groupProgress, self string) (end uint6
 			zap.String("directory", dir), zap.String("stream", p.Stream), zap.Error(err))
 		return 0, g.resetGroup(dir, p, self, newVote)
 	}
-	if err == nil && !missing(dir) && (term < p.Term || (term == p.Term && p.Vote != "" && string(vote) != p.Vote)) {
+	isOutdated := term < p.Term || (term == p.Term && p.Vote != "" && string(vote) != p.Vote)
+	if err == nil && !missing(dir) && isOutdated {
 		g.opts.Logger.Warn("the journal's Raft term and vote file is damaged or outdated; "+
 			"continuing in a new Raft term", zap.String("directory", dir))
 		err = writeSynced(filepath.Join(dir, voteFile), newVote)
@@ -191,7 +192,8 @@ func (g *Guard) repairStream(dir string, needed messageRange) error {
 			return nil
 		}
 	})
-	if err == nil && (gap || truncated || next <= needed.last) {
+	isIncomplete := gap || truncated || next <= needed.last
+	if err == nil && isIncomplete {
 		g.opts.Logger.Warn("journal stream is incomplete and will be restored from its Raft log or from another node",
 			zap.String("directory", dir), zap.Uint64("first_missing_sequence", next))
 		err = ignoreMissing(os.Remove(filepath.Join(dir, blocksDir, indexFile)))
