@@ -82,8 +82,8 @@ func (s *session) inherit(ctx context.Context, ask bool) cut.Point {
 		}
 		return false
 	})
-	if ask && len(s.chained) > 0 && s.isReachable() &&
-		(advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval) {
+	isOfferDue := advanced || len(in.pending) == 0 || now.Sub(in.askedAt) >= offerInterval
+	if ask && len(s.chained) > 0 && s.isReachable() && isOfferDue {
 		s.readOffer(ctx, in)
 	}
 	// The source offers a set in which it has seen no transaction only after its own offset sync has caught up. This
@@ -172,7 +172,9 @@ func (s *session) usablePart(u messages.Upstream, askedAt int64) cut.Point {
 	point.DeleteSets(point.Sets(func(name string, t cut.Topic) bool {
 		for index, p := range t.Partitions {
 			c := s.coverage(messages.TopicPartition{Topic: name, Partition: index})
-			if c.Round.IsZero() || c.FirstCopy || p.Stable < 0 || p.Stable > p.End {
+			isCopied := !c.Round.IsZero() && !c.FirstCopy
+			isValid := p.Stable >= 0 && p.Stable <= p.End
+			if !isCopied || !isValid {
 				return true
 			}
 		}
@@ -205,8 +207,8 @@ func (m *Manager) Export(ctx context.Context, q messages.UpstreamQuery) (_ []byt
 		if slices.ContainsFunc(t.AllGroups(), isHidden) {
 			t.Denied = []string{hiddenName}
 		}
-		t.Groups, t.Inputs = slices.DeleteFunc(slices.Clone(t.Groups), isHidden),
-			slices.DeleteFunc(slices.Clone(t.Inputs), func(input string) bool { return !q.MayRead(input) })
+		t.Groups = slices.DeleteFunc(slices.Clone(t.Groups), isHidden)
+		t.Inputs = slices.DeleteFunc(slices.Clone(t.Inputs), func(input string) bool { return !q.MayRead(input) })
 		if incomplete[t.Set] {
 			t.Unmirrored = []string{hiddenName}
 		}

@@ -89,9 +89,8 @@ func (m *Manager) isDeniedBySource(
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), sourceTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for _, mirror := range slices.Sorted(maps.Keys(sources)) {
-		if !slices.ContainsFunc(bySource[sources[mirror]], func(r partition.WitnessReport) bool {
-			return r.Runs > 0 && !r.Bumped
-		}) {
+		hasUnbumpedRuns := func(r partition.WitnessReport) bool { return r.Runs > 0 && !r.Bumped }
+		if !slices.ContainsFunc(bySource[sources[mirror]], hasUnbumpedRuns) {
 			continue
 		}
 		denied, _ := await(ctx, func() (bool, error) { // without a response, the copy decides
@@ -135,7 +134,8 @@ func (m *Manager) gatherWitnesses(
 	ctx context.Context, image *metadata.Image, sources map[string]string, q partition.WitnessRequest,
 ) (map[string][]partition.WitnessReport, error) {
 	var topics []*metadata.Topic
-	leaders, lastStop := map[messages.NodeID]bool{}, map[string]int64{} // lastStop is by source cluster
+	leaders := map[messages.NodeID]bool{}
+	lastStop := map[string]int64{} // by source cluster
 	for _, mirror := range q.Mirrors {
 		for _, t := range image.TopicsOfMirror(mirror) {
 			if m.isSwitchingOver(t.Stop) {

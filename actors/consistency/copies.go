@@ -134,8 +134,9 @@ func (s *session) noteAwaited(positions map[messages.TopicPartition]int64) {
 	awaited := s.tracking.awaited
 	maps.DeleteFunc(awaited, func(tp messages.TopicPartition, _ time.Time) bool { return s.existsHere(tp) })
 	for tp := range positions {
-		if _, known := awaited[tp]; !known && !messages.IsInternalTopic(tp.Topic) && !s.existsHere(tp) &&
-			len(awaited) < awaitedMax {
+		_, known := awaited[tp]
+		isNew := !known && !messages.IsInternalTopic(tp.Topic)
+		if isNew && !s.existsHere(tp) && len(awaited) < awaitedMax {
 			awaited[tp] = s.Clock.Now()
 		}
 	}

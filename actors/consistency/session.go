@@ -120,7 +120,8 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	began := s.Clock.Now()
 	s.image = s.Image()
 	mi := s.image.Mirror(s.mirror)
-	if mi == nil || !s.Coordinator.Coordinates(s.mirror) || (!s.loaded && s.load(ctx) != nil) {
+	coordinates := mi != nil && s.Coordinator.Coordinates(s.mirror)
+	if !coordinates || (!s.loaded && s.load(ctx) != nil) {
 		s.resign()
 		return clock.UntilTick(s.Clock, roleInterval)
 	}
@@ -253,8 +254,8 @@ func (s *session) update(ctx context.Context, off bool) error {
 	for _, point := range []cut.Point{s.stored, s.computed} {
 		for name, entry := range point {
 			t := s.image.Topic(name)
-			if t == nil || t.Mirror != s.mirror ||
-				(entry.StoppedAt == 0 && (off || (s.isDeleted(name) && !s.rounds.Unconfirmed))) {
+			hasLeft := t == nil || t.Mirror != s.mirror
+			if hasLeft || (entry.StoppedAt == 0 && (off || s.isConfirmedDeleted(name))) {
 				continue
 			}
 			facts.Topics[name] = cut.TopicFacts{
@@ -282,6 +283,11 @@ func (s *session) update(ctx context.Context, off bool) error {
 	}
 	s.limitProgress()
 	return nil
+}
+
+// isConfirmedDeleted reports whether the topic is deleted on the source, and the rounds are confirmed.
+func (s *session) isConfirmedDeleted(topic string) bool {
+	return s.isDeleted(topic) && !s.rounds.Unconfirmed
 }
 
 // findUndecided notes the stops that use a point which is not final yet.
@@ -312,8 +318,8 @@ func (s *session) store(ctx context.Context, next record) error {
 	sameTimes := maps.EqualFunc(next.Point, s.stored, func(a, b cut.Topic) bool {
 		return a.At == b.At && a.AskedAt == b.AskedAt
 	})
-	if next.Point.SameState(s.stored) && slices.Equal(next.Ahead, s.ahead) &&
-		(sameTimes || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
+	sameState := next.Point.SameState(s.stored) && slices.Equal(next.Ahead, s.ahead)
+	if sameState && (sameTimes || s.Clock.Now().Sub(s.storedAt) < refreshAfter) {
 		s.stored = next.Point
 		return nil
 	}
@@ -338,7 +344,10 @@ func (s *session) store(ctx context.Context, next record) error {
 	if cause != "" {
 		s.log.Info("consistent point changed", zap.String("change", cause))
 	}
-	s.stored, s.ahead, s.storedAt, s.size = next.Point, next.Ahead, s.Clock.Now(), value.Len()
+	s.stored = next.Point
+	s.ahead = next.Ahead
+	s.storedAt = s.Clock.Now()
+	s.size = value.Len()
 	return nil
 }
 
@@ -347,7 +356,9 @@ func (s *session) abandon(err error) {
 	if s.problem == nil || s.problem.Error() != err.Error() {
 		s.log.Warn("cannot advance the consistent point; starting over", zap.Error(err))
 	}
-	s.tracking, s.problem, s.reopenAt = nil, err, s.Clock.Now().Add(reopenDelay)
+	s.tracking = nil
+	s.problem = err
+	s.reopenAt = s.Clock.Now().Add(reopenDelay)
 }
 
 // track passes the tracker what has happened since the last step, and returns the tracker's result. If off is not nil,
@@ -370,7 +381,8 @@ func (s *session) track(ctx context.Context, off error, stopping bool) (result c
 	wanted := s.readCopies(ctx)
 	reachable := s.isReachable()
 	if s.tracking == nil {
-		if off == nil && wanted && reachable && !stopping && !s.Clock.Now().Before(s.reopenAt) {
+		shouldTrack := off == nil && wanted && reachable && !stopping
+		if shouldTrack && !s.Clock.Now().Before(s.reopenAt) {
 			s.open(ctx)
 		}
 		return cut.Result{}

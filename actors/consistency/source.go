@@ -127,7 +127,9 @@ func (s *session) open(ctx context.Context) {
 	}
 	t.Tracker = cut.NewTracker(starts[messages.TransactionStateTopic],
 		starts[messages.ConsumerOffsetsTopic], s.isTracked)
-	t.began, s.tracking, s.problem = s.Clock.Now().UnixMilli()+1, t, nil
+	t.began = s.Clock.Now().UnixMilli() + 1
+	s.tracking = t
+	s.problem = nil
 	s.notePartitions()
 }
 
@@ -142,8 +144,8 @@ func (s *session) readSource(ctx context.Context) error {
 		return err
 	}
 	defer func() {
-		t.unanswered = errors.Is(context.Cause(ctx), messages.ErrTimedOut) ||
-			(err != nil && (t.unanswered || ctx.Err() == nil))
+		timedOut := errors.Is(context.Cause(ctx), messages.ErrTimedOut)
+		t.unanswered = timedOut || (err != nil && (t.unanswered || ctx.Err() == nil))
 	}()
 	if err != nil {
 		return nil // the next step tries again
@@ -234,7 +236,8 @@ func (s *session) takeSweep(
 					len(known.Partitions)),
 			}
 		}
-		t.Partitions[tp.Partition], selected[tp.Topic] = known.Partitions[tp.Partition], t
+		t.Partitions[tp.Partition] = known.Partitions[tp.Partition]
+		selected[tp.Topic] = t
 	}
 	ends := map[messages.TopicPartition]int64{}
 	if s.Clock.Sleep(ctx, time.Millisecond) != nil { // sweeps need distinct times

@@ -45,7 +45,8 @@ type set struct {
 
 func (s *session) publish() {
 	out := &snapshot{pins: s.findPins(), decision: decision{Stops: s.decided, Point: cut.Point{}}, offered: cut.Point{}}
-	out.restored, out.reachable = s.findRestored(), s.isReachable()
+	out.restored = s.findRestored()
+	out.reachable = s.isReachable()
 	if s.rounds != nil {
 		out.lastContact = s.rounds.UnreachableSince
 	}
@@ -61,7 +62,8 @@ func (s *session) publish() {
 		one := set{topics: topics, at: time.UnixMilli(running[topics[0]].At), rollsBack: s.countUndone(topics)}
 		if s.isReachable() && s.rounds.Newest.Sub(one.at) > heldAfter {
 			why := s.explain(topics[0])
-			one.holder, out.findings = why.text, append(out.findings, why.describePartition(topics)...)
+			one.holder = why.text
+			out.findings = append(out.findings, why.describePartition(topics)...)
 		}
 		for _, name := range topics {
 			t := running[name]
@@ -71,7 +73,8 @@ func (s *session) publish() {
 			}
 			out.offered[name] = t
 		}
-		out.sets, out.findings = append(out.sets, one), append(out.findings, s.describeAhead(one)...)
+		out.sets = append(out.sets, one)
+		out.findings = append(out.findings, s.describeAhead(one)...)
 		// An input keeps its records unless it falls behind.
 		if s.rounds != nil && s.rounds.Newest.Sub(one.at) > heldAfter {
 			out.findings = append(out.findings, describeOutgrown(one, s.stored, s.result.Sets)...)
@@ -345,11 +348,15 @@ func (s *session) explainUncomputed(topic string) string {
 			"see the status on the source"
 	case s.chained[topic]:
 		return "in a chain it comes from the source's mirror, and waits for that point or for this copy"
-	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 ||
-		(s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]):
+	case s.tracking == nil || s.tracking.Earliest == math.MaxInt64 || s.isPointWithheld(topic):
 		return "it waits until the records and group offsets have caught up"
 	}
 	return ""
+}
+
+// isPointWithheld reports whether the tracker has a matched point for the topic that is not usable yet.
+func (s *session) isPointWithheld(topic string) bool {
+	return s.result.Point[topic].Partitions != nil && s.computed[topic].Partitions == nil && !s.result.Unmatched[topic]
 }
 
 // describeChange returns the entry for the audit trail, or "" if next merely advances the stored point.
@@ -396,9 +403,8 @@ func (m *Manager) AddToReport(r *protection.Report, mirror string, ageMax time.D
 		r.PointsUnknown = true
 		return
 	}
-	if i := slices.IndexFunc(r.Findings, func(f protection.Finding) bool {
-		return f.Kind == protection.KindFirstOffsets
-	}); i >= 0 {
+	isFirstOffsets := func(f protection.Finding) bool { return f.Kind == protection.KindFirstOffsets }
+	if i := slices.IndexFunc(r.Findings, isFirstOffsets); i >= 0 {
 		r.Findings[i].Groups = slices.DeleteFunc(slices.Clone(r.Findings[i].Groups), func(group string) bool {
 			return s.restored[group]
 		})

@@ -150,7 +150,8 @@ func WriteStates(ctx context.Context, client Client, mirror string, writes []fsm
 	}
 	for i, w := range writes {
 		r, ok := results[w.Partition]
-		if outcomes[i] = inputForWriteResult(w.Number, r, ok); outcomes[i] == nil && err == nil {
+		outcomes[i] = inputForWriteResult(w.Number, r, ok)
+		if outcomes[i] == nil && err == nil {
 			err = actors.ErrorForCode(max(r.ErrorCode, resp.ErrorCode), r.ErrorMessage)
 		}
 	}

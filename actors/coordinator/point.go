@@ -99,7 +99,8 @@ type pointCall = lifecycle.Pending[pointRequest, pointResponse]
 func (s *shardActor) servePoint(c actor.Context) {
 	call := s.points[0]
 	s.points = s.points[1:]
-	switch q, err := call.Request, s.CheckAvailable(); {
+	q := call.Request
+	switch err := s.CheckAvailable(); {
 	case err != nil:
 		call.Reply <- pointResponse{err: err}
 	case len(q.records) == 0:

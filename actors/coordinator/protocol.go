@@ -58,7 +58,8 @@ func encodeWriteResponse(req *wire.WriteMirrorStatesRequest, responses []mirrors
 			a := responses[n]
 			n++
 			rp := wire.NewWriteMirrorStatesResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, errorCode(a.Err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.ErrorCode = errorCode(a.Err)
 			rp.PreviousState = int8(a.Previous)
 			rp.RetryAttempt = a.Attempt
 			if a.Err != nil {
@@ -92,7 +93,9 @@ func encodeReadResponse(
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
-			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), errorCode(err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.State = int8(messages.StateUnknown)
+			rp.ErrorCode = errorCode(err)
 			if err == nil {
 				fillState(&rp, read(messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex},
 					p.LeaderEpoch, p.WriteNumber))

@@ -39,7 +39,9 @@ func encodeStateRecord(r mirrorstate.Record, millis int64) ([]byte, error) {
 		v := wire.NewMirrorPartitionStateValue()
 		v.TopicName = r.Partition.Topic
 		v.Partition = r.Partition.Partition
-		v.State, v.PreviousState, v.RetryAttempt = int8(r.State.State), int8(r.State.Previous), r.State.RetryAttempt
+		v.State = int8(r.State.State)
+		v.PreviousState = int8(r.State.Previous)
+		v.RetryAttempt = r.State.RetryAttempt
 		return batch.Single(millis, key.AppendTo(nil), v.AppendTo(nil), append(headers, stateHeaders(r)...)...), nil
 	case mirrorstate.RecordEpochs:
 		key := wire.NewLastMirrorEpochsKey()
@@ -195,8 +197,9 @@ func DecodeStateRecord(rec batch.Record) (mirrorstate.Record, error) {
 	default:
 		return out, fmt.Errorf("%w: %d", errUnknownRecord, kind)
 	}
-	out.Cause, out.Principal, out.RequestID = headerValue(rec, wire.HeaderCause), headerValue(rec,
-		wire.HeaderPrincipal), headerValue(rec, wire.HeaderRequestID)
+	out.Cause = headerValue(rec, wire.HeaderCause)
+	out.Principal = headerValue(rec, wire.HeaderPrincipal)
+	out.RequestID = headerValue(rec, wire.HeaderRequestID)
 	return out, err
 }
 
@@ -217,8 +220,11 @@ func decodeState(rec batch.Record, out *mirrorstate.Record) error {
 	out.Kind = mirrorstate.RecordState
 	out.Partition = messages.TopicPartition{Topic: v.TopicName, Partition: v.Partition}
 	s := messages.UnknownPartitionState()
-	s.State, s.Previous, s.RetryAttempt = messages.State(v.State), messages.State(v.PreviousState), v.RetryAttempt
-	s.Error, s.Hold = headerValue(rec, wire.HeaderError), messages.Hold(headerValue(rec, headerHold))
+	s.State = messages.State(v.State)
+	s.Previous = messages.State(v.PreviousState)
+	s.RetryAttempt = v.RetryAttempt
+	s.Error = headerValue(rec, wire.HeaderError)
+	s.Hold = messages.Hold(headerValue(rec, headerHold))
 	s.Unreachable = headerValue(rec, headerUnreachable) == "true"
 	s.Forced = messages.ForcedRecovery{
 		Hold:      messages.Hold(headerValue(rec, headerForcedHold)),

@@ -30,7 +30,10 @@ func (co *Coordinator) committedOffsets(ctx context.Context, q *pb.GroupOffsetsQ
 		if !ok {
 			a = &groups.LookupOffsetsResponse{Err: messages.ErrInvalidRequest}
 		}
-		g.Type, g.State, g.Live, g.Status = a.Type, a.State, a.Live, pb.NewStatus(a.Err)
+		g.Type = a.Type
+		g.State = a.State
+		g.Live = a.Live
+		g.Status = pb.NewStatus(a.Err)
 		for _, p := range a.Positions {
 			g.Offsets = append(g.Offsets, &pb.GroupOffset{
 				Topic:       p.Topic,
@@ -51,9 +54,8 @@ func (co *Coordinator) allOffsets(ctx context.Context, shards []int32) ([]groups
 		return [][]groups.Offsets{core.AllOffsets()}
 	})
 	running := co.shards.Running()
-	if err == nil && (len(byShard) != len(shards) || slices.ContainsFunc(shards, func(shard int32) bool {
-		return running[shard] == nil
-	})) {
+	isNotRunning := func(shard int32) bool { return running[shard] == nil }
+	if err == nil && (len(byShard) != len(shards) || slices.ContainsFunc(shards, isNotRunning)) {
 		return nil, messages.ErrCoordinatorLoading
 	}
 	return slices.Concat(byShard...), err
@@ -64,8 +66,9 @@ func (co *Coordinator) commitMirroredOffsets(ctx context.Context, q *pb.FollowGr
 	out := &pb.FollowedGroups{Groups: make([]*pb.FollowedGroup, len(q.GetGroups()))}
 	check := func(topic string) error {
 		image := co.topics.Load().image
-		if t := image.Topic(topic); t == nil || t.Mirror != q.GetMirror() ||
-			(t.Desired != messages.DesiredActive && !q.GetFinal()) {
+		t := image.Topic(topic)
+		isInMirror := t != nil && t.Mirror == q.GetMirror()
+		if !isInMirror || (t.Desired != messages.DesiredActive && !q.GetFinal()) {
 			return fmt.Errorf("%w: topic %s is no longer active in the mirror", messages.ErrSettingsChanged, topic)
 		}
 		return actors.CheckCoordinatorEpoch(image, q.GetMirror(), q.GetCoordinatorEpoch())

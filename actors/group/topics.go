@@ -56,8 +56,10 @@ func (t *groupTopics) withImage(image *metadata.Image, changed map[string]struct
 	for name := range changed {
 		before := t.image.Topic(name)
 		current := image.Topic(name)
-		if (before == nil) != (current == nil) ||
-			(before != nil && (before.ID != current.ID || len(before.Partitions) != len(current.Partitions))) {
+		createdOrDeleted := (before == nil) != (current == nil)
+		recreatedOrExpanded := before != nil && current != nil &&
+			(before.ID != current.ID || len(before.Partitions) != len(current.Partitions))
+		if createdOrDeleted || recreatedOrExpanded {
 			out.version++
 			return out
 		}

@@ -142,8 +142,10 @@ func (b *Broker) Start(ctx context.Context) error {
 	}
 	a.Endpoints = listener.Endpoints
 	b.mu.Lock()
-	b.directory, b.state.Running, b.state.Address, b.state.OfflineAt = a.Directory, true,
-		listener.Endpoints[0].Address(), b.service.Clock.Now()
+	b.directory = a.Directory
+	b.state.Running = true
+	b.state.Address = listener.Endpoints[0].Address()
+	b.state.OfflineAt = b.service.Clock.Now()
 	b.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var session sync.WaitGroup

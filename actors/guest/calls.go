@@ -88,16 +88,13 @@ func OnCoordinators[In, Out any](
 			continue
 		}
 		var err error
-		if out[p.Leader], err = CallNode(ctx, s, call, p.Leader, AfterMetadata[In]{
-			Offset:  image.Offset(),
-			Request: in,
-		}); err != nil {
+		request := AfterMetadata[In]{Offset: image.Offset(), Request: in}
+		if out[p.Leader], err = CallNode(ctx, s, call, p.Leader, request); err != nil {
 			return nil, err
 		}
 	}
-	if !slices.EqualFunc(partitions(image), partitions(s.Store.Image()), func(a, b metadata.Partition) bool {
-		return a.LeaderEpoch == b.LeaderEpoch
-	}) {
+	sameEpoch := func(a, b metadata.Partition) bool { return a.LeaderEpoch == b.LeaderEpoch }
+	if !slices.EqualFunc(partitions(image), partitions(s.Store.Image()), sameEpoch) {
 		return nil, messages.ErrNotCoordinator
 	}
 	return slices.Collect(maps.Values(out)), nil

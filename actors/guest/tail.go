@@ -138,7 +138,8 @@ func (t Tail) start() int64 {
 // t.Aborted.
 func (t Tail) isAbortedHere(h batch.Header) bool {
 	first, ok := t.Aborted[h.ProducerID&^messages.ProducerMaskBits]
-	return ok && h.IsTransactional() && first <= h.BaseOffset && h.BaseOffset < t.DivergedAt
+	isInRange := first <= h.BaseOffset && h.BaseOffset < t.DivergedAt
+	return ok && h.IsTransactional() && isInRange
 }
 
 // saveTail serves SaveTail on one node.
@@ -160,11 +161,8 @@ func (t Tail) split(save func(*tailFilter, messages.Removal) error) error {
 	if copied.From < copied.To {
 		const detail = "the target still had these records when its log was replaced; " +
 			"they had been copied, and were compacted or deleted since"
-		if err := save(copied, messages.Removal{
-			Reason:    messages.RemovalTargetRecopy,
-			Principal: t.Principal,
-			Detail:    detail,
-		}); err != nil {
+		why := messages.Removal{Reason: messages.RemovalTargetRecopy, Principal: t.Principal, Detail: detail}
+		if err := save(copied, why); err != nil {
 			return err
 		}
 	}
@@ -312,7 +310,8 @@ func (f *tailFilter) missing(theirs []byte) (missing []byte, next int64, _ error
 		isOwn := !has && !wasCopied && h.LastOffset() >= f.From
 		_, isOpen := f.open[h.ProducerID]
 		// Keep the marker of a transaction with missing batches, or they would count as uncommitted.
-		if isOwn || f.isAbortedHere(h) || (h.IsControl() && isOpen) {
+		endsMissingTransaction := h.IsControl() && isOpen
+		if isOwn || f.isAbortedHere(h) || endsMissingTransaction {
 			missing = append(missing, b...)
 			if h.IsControl() {
 				delete(f.open, h.ProducerID)
@@ -344,13 +343,17 @@ func (f *tailFilter) has(theirs batch.Header, b []byte) (bool, error) {
 	switch {
 	case end != nil:
 		return false, nil //nolint:nilerr // the local log has no further batch
-	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) &&
-		(ours.BaseOffset > theirs.LastOffset() || (sameOrigin(ours, theirs) && wasCleaned(ours, theirs))):
+	case slices.Contains(f.CompactedEpochs, theirs.LeaderEpoch) && isCompactedAway(ours, theirs):
 		return true, nil
 	}
-	return sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes &&
-		ours.BaseTimestamp == theirs.BaseTimestamp &&
-		bytes.Equal(local[batch.HeaderSize:], b[batch.HeaderSize:]), nil
+	sameHeader := sameOrigin(ours, theirs) && ours.Attributes == theirs.Attributes &&
+		ours.BaseTimestamp == theirs.BaseTimestamp
+	return sameHeader && bytes.Equal(local[batch.HeaderSize:], b[batch.HeaderSize:]), nil
+}
+
+// isCompactedAway reports whether the local log skips a batch of the target, or has a cleaned version of it.
+func isCompactedAway(ours, theirs batch.Header) bool {
+	return ours.BaseOffset > theirs.LastOffset() || (sameOrigin(ours, theirs) && wasCleaned(ours, theirs))
 }
 
 // wasCleaned reports whether a log cleaner has rewritten one of two versions of a batch.
@@ -363,7 +366,8 @@ func wasCleaned(a, b batch.Header) bool {
 // sameOrigin reports whether a batch of the target has the offsets, producer and sequence of a local
 // one, whose producer ID may have been rewritten.
 func sameOrigin(local, target batch.Header) bool {
-	return local.BaseOffset == target.BaseOffset && local.LastOffsetDelta == target.LastOffsetDelta &&
-		(local.ProducerID^target.ProducerID)&^messages.ProducerMaskBits == 0 &&
-		local.ProducerEpoch == target.ProducerEpoch && local.BaseSequence == target.BaseSequence
+	sameOffsets := local.BaseOffset == target.BaseOffset && local.LastOffsetDelta == target.LastOffsetDelta
+	sameProducer := (local.ProducerID^target.ProducerID)&^messages.ProducerMaskBits == 0 &&
+		local.ProducerEpoch == target.ProducerEpoch
+	return sameOffsets && sameProducer && local.BaseSequence == target.BaseSequence
 }

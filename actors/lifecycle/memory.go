@@ -72,8 +72,8 @@ func (s *Server[Core, Req, Resp, Write]) scheduleMeasure(c actor.Context) {
 // nextEviction returns an [Evict] event if one is due, and otherwise nil.
 func (s *Server[Core, Req, Resp, Write]) nextEviction(c actor.Context) any {
 	m := s.hooks.Memory
-	if m == nil || !m.Evicts || s.CheckAvailable() != nil ||
-		s.set.memoryBytes.Load() <= m.Limit()/100*evictAbovePercent {
+	evicts := m != nil && m.Evicts
+	if !evicts || s.CheckAvailable() != nil || s.set.memoryBytes.Load() <= m.Limit()/100*evictAbovePercent {
 		return nil
 	}
 	s.scheduleMeasure(c)

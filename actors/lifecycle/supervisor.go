@@ -99,7 +99,8 @@ func (s *supervisor) assign(c actor.Context, t *metadata.Topic, n int32) bool {
 		if known {
 			a.unwatch()
 		}
-		a.replica, a.unwatch = local, actors.WatchLeadership(c, local, leadershipChanged{number: n})
+		a.replica = local
+		a.unwatch = actors.WatchLeadership(c, local, leadershipChanged{number: n})
 	}
 	a.key = t.Key(n)
 	a.epoch = t.Partitions[n].LeaderEpoch

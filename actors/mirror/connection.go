@@ -102,7 +102,8 @@ func (m *mirrorActor) connect(c actor.Context) {
 	conn.source = conn.open(m.ctx, config)
 	conn.syncSource = conn.open(m.ctx, config)
 	groupSource := conn.open(m.ctx, config)
-	config.Role, config.Log = "rounds", zap.NewNop() // the client would log an outage once per round
+	config.Role = "rounds"
+	config.Log = zap.NewNop() // the client would log an outage once per round
 	roundSource := conn.open(m.ctx, config)
 	h.clients.Store(new(conn.clients))
 	root := c.ActorSystem().Root

@@ -82,7 +82,9 @@ func (m *mirrorActor) checkCanFetch() error {
 func (m *mirrorActor) resolveTarget(req fetchRequest, to *actor.PID) (fetchTarget, bool) {
 	view := m.handle.view.Load()
 	leader, id, ok := view.Leader(req.tp)
-	if h := req.leader; h != nil && h.ID != messages.NoNode && (!ok || h.Epoch >= leader.Epoch) {
+	h := req.leader
+	hasHint := h != nil && h.ID != messages.NoNode
+	if hasHint && (!ok || h.Epoch >= leader.Epoch) {
 		l := *h
 		if l.Host == "" { // a fetch response may name the new leader without its address
 			l.Host, l.Port = view.brokerAddress(l.ID)

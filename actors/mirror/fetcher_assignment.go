@@ -112,7 +112,9 @@ func (f *fetcherPool) assignToFetcher(c actor.Context, w fetchTarget) {
 	default:
 		reply(c, p.target.replyTo, errSuperseded)
 	}
-	p.target, p.state, p.number = w, stateAdding, f.sequence.Add(1)
+	p.target = w
+	p.state = stateAdding
+	p.number = f.sequence.Add(1)
 	id := w.id
 	// Fetch by the known topic id, so that the source itself rejects the fetch if the topic was
 	// recreated. Sources without topic ids are fetched by name.
@@ -144,7 +146,8 @@ func (f *fetcherPool) wrapNotify(c actor.Context, topic string, notify func(fetc
 func (f *fetcherPool) startRemoval(c actor.Context, p *assignment) {
 	reply(c, p.target.replyTo, errSuperseded)
 	p.target.replyTo = nil
-	p.state, p.number = stateRemoving, f.sequence.Add(1)
+	p.state = stateRemoving
+	p.number = f.sequence.Add(1)
 	c.Send(p.child.pid, fetcher.Remove{Partition: p.target.req.tp, Number: p.number})
 }
 
@@ -246,7 +249,8 @@ func (f *fetcherPool) retireFetcher(c actor.Context, child *fetcherChild, reassi
 			reply(c, w.replyTo, errSuperseded)
 			p.target.replyTo = nil
 		}
-		p.state, p.number = stateRemoving, f.sequence.Add(1)
+		p.state = stateRemoving
+		p.number = f.sequence.Add(1)
 	}
 }
 

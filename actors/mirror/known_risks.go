@@ -51,7 +51,8 @@ func knownRisks(findings []protection.Finding) (risks []messages.KnownRisk) {
 		return kept
 	}
 	for _, f := range findings {
-		if !f.Risk || f.Kind == protection.KindStopped || f.Event != "" || room < 0 {
+		isShownByMetadata := f.Kind == protection.KindStopped || f.Event != ""
+		if !f.Risk || isShownByMetadata || room < 0 {
 			continue
 		}
 		room -= len(f.Text) + len(f.GenericText)

@@ -134,7 +134,8 @@ func (w *startWatch) check(ctx context.Context, run *syncrun.Run, topics []*meta
 		t := topics[i]
 		in := inputs[t.Name]
 		in.Now = run.Clock.Now()
-		in.Stored, in.LeftOut = t.Start.Check, t.StartOffsets()
+		in.Stored = t.Start.Check
+		in.LeftOut = t.StartOffsets()
 		in.Source = sourceReader(reading, run.Source, t.Name)
 		in.SourceStarts = starts[t.Name]
 		results[i], errs[i] = w.checkers[t.Key(0)].Check(in)

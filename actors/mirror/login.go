@@ -65,7 +65,9 @@ func (l *loginTest) connect(ctx context.Context, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	config := l.source
-	config.Source.Bootstrap, config.Role, config.Log = []string{address}, "login", zap.NewNop()
+	config.Source.Bootstrap = []string{address}
+	config.Role = "login"
+	config.Log = zap.NewNop()
 	config.Seeds = nil
 	client, err := fetch.NewSource(ctx, config)
 	if err != nil {

@@ -128,9 +128,8 @@ func (ms *Manager) OffsetSyncAges() map[string]time.Duration {
 			continue
 		}
 		began, ok := h.offsets.SyncedAt()
-		if ok && slices.ContainsFunc(image.TopicsOfMirror(mi.Name), func(t *metadata.Topic) bool {
-			return t.Desired != messages.DesiredStopped
-		}) {
+		isNotStopped := func(t *metadata.Topic) bool { return t.Desired != messages.DesiredStopped }
+		if ok && slices.ContainsFunc(image.TopicsOfMirror(mi.Name), isNotStopped) {
 			out[mi.Name] = ms.config.Clock.Now().Sub(began)
 		}
 	}

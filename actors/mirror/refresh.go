@@ -89,9 +89,10 @@ func (r refresher) run(ctx context.Context) refreshResult {
 		view.kind = r.findKind(ctx, view.Brokers)
 		outcome.Reversed, view.failbackMirror = r.findReversed(ctx, local.MayBeReversed(in, plan))
 		view.checks = local.Check(in, plan, outcome, after, r.previous.checked())
-		if conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool {
+		conflicts := slices.DeleteFunc(plan.Conflicts, func(name string) bool {
 			return outcome.Reversed[name]
-		}); len(conflicts) > 0 {
+		})
+		if len(conflicts) > 0 {
 			r.log.Warn("source topics are not mirrored because local topics have the same names",
 				zap.Int("count", len(conflicts)),
 				zap.Strings("topics", conflicts[:min(len(conflicts), cycleNamesShown)]))

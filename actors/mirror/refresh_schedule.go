@@ -118,8 +118,9 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 		return
 	}
 	r := done.result
-	if old := m.handle.view.Load(); old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != "" &&
-		old.ClusterID != r.view.ClusterID {
+	old := m.handle.view.Load()
+	knowsBothIDs := old != nil && r.view != nil && old.ClusterID != "" && r.view.ClusterID != ""
+	if knowsBothIDs && old.ClusterID != r.view.ClusterID {
 		m.log.Info("an operator accepted another source cluster, reconnecting",
 			zap.String("source_cluster_id", r.view.ClusterID))
 		m.reconnect(c) // the fetchers expect the previous cluster id
@@ -132,7 +133,8 @@ func (m *mirrorActor) onRefreshDone(c actor.Context, done refreshDone) {
 	}
 	switch {
 	case r.wrongCluster != nil:
-		m.wrongCluster, m.lastError = true, r.wrongCluster
+		m.wrongCluster = true
+		m.lastError = r.wrongCluster
 		m.log.Error("the source address belongs to an unexpected cluster, mirroring is suspended",
 			zap.Error(r.wrongCluster))
 		m.listener.SourceChanged(m.name, r.wrongCluster.Error())

@@ -66,7 +66,8 @@ func ApplyStartPosition(
 	for i, t := range topics {
 		starts := offsets[t.Name]
 		for n := range starts {
-			if starts[n] = min(starts[n], limits[t.Name][n]); starts[n] <= first[t.Name][n] {
+			starts[n] = min(starts[n], limits[t.Name][n])
+			if starts[n] <= first[t.Name][n] {
 				starts[n] = 0
 			}
 		}

@@ -50,8 +50,8 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 	}
 	m.handle.offsets.Refreshed(run, r.view.LeftOut)
 	now := m.Clock.Now()
-	if now.Sub(m.syncBegun) >= m.Settings().Refresh ||
-		(len(r.healthy) > 0 && len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running()) {
+	intervalPassed := now.Sub(m.syncBegun) >= m.Settings().Refresh
+	if intervalPassed || (len(r.healthy) > 0 && m.hasUnstartedChecks()) {
 		m.syncState.request()
 	}
 	if !m.syncDue() || now.Sub(m.syncBegun) < m.minSyncInterval() {
@@ -88,6 +88,11 @@ func (m *mirrorActor) startSyncIfDue(c actor.Context, r refreshResult) {
 		s.Results.Ended.Store(number)
 		root.Send(self, syncDone{cycle: cycle, failed: failed})
 	})
+}
+
+// hasUnstartedChecks reports whether checks are pending while no sync is running.
+func (m *mirrorActor) hasUnstartedChecks() bool {
+	return len(m.handle.shared.Results.Pending()) > 0 && !m.syncState.running()
 }
 
 // onSyncDone records the end of a config and ACL sync. If another sync was requested meanwhile, it

@@ -54,9 +54,10 @@ func (s *syncer) syncTopicConfigs(ctx context.Context, topics []*metadata.Topic)
 	}
 	// Report each unsupported config once per mirror, because vendors set theirs on every topic.
 	unsupported := slices.Compact(slices.Sorted(slices.Values(plan.unsupported)))
-	if unsupported = slices.DeleteFunc(unsupported, func(key string) bool {
+	unsupported = slices.DeleteFunc(unsupported, func(key string) bool {
 		return !s.IsFirstOccurrence(key)
-	}); len(unsupported) > 0 {
+	})
+	if len(unsupported) > 0 {
 		s.Log.Warn("skipping source topic configs that Kagami does not support", zap.Strings("configs", unsupported))
 	}
 	if len(plan.changes) > 0 { // skip topics that were recreated on the source while their configs were read
@@ -328,8 +329,9 @@ func sourceConfigs(read fetch.TopicConfigs) map[string]string {
 	out := map[string]string{}
 	for key, value := range read.Defaults {
 		compresses := key == config.CompressionType && value != "producer"
-		if (config.ControlsCleanup(key) && !configsPending(read.Overrides)) || key == config.MaxMessageBytes ||
-			key == config.MaxDecompressedBytes || compresses {
+		inheritsCleanup := config.ControlsCleanup(key) && !configsPending(read.Overrides)
+		limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes
+		if inheritsCleanup || limitsSize || compresses {
 			out[key] = value
 		}
 	}
@@ -366,8 +368,9 @@ func checkCopiedConfig(key, value string) error {
 		return err
 	}
 	limitsSize := key == config.MaxMessageBytes || key == config.MaxDecompressedBytes || key == config.SegmentBytes
-	if (limitsSize && configNumber(value) < copiedSizeLimitMin) ||
-		(key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin) {
+	isSizeTooLow := limitsSize && configNumber(value) < copiedSizeLimitMin
+	isAgeTooLow := key == config.MessageTimestampBefore && configNumber(value) < copiedAgeLimitMin
+	if isSizeTooLow || isAgeTooLow {
 		return fmt.Errorf("%s=%s would reject writes after a failover", key, value)
 	}
 	return nil

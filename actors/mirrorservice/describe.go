@@ -40,8 +40,9 @@ func (n *Node) Describe(_ context.Context, mirror string) ([]protection.MirrorPa
 		row.State.Error = cmp.Or(health.Cause, row.State.Error)
 		if r, err := n.config.Replicas.Get(h.TopicPartition); err == nil {
 			st := r.State()
-			row.LeaderEpoch, row.OpenTransactions, row.LogEnd = st.LeaderEpoch,
-				int32(len(r.Log().OpenTransactions())), st.End
+			row.LeaderEpoch = st.LeaderEpoch
+			row.OpenTransactions = int32(len(r.Log().OpenTransactions()))
+			row.LogEnd = st.End
 			row.Jump = row.State.Progress.Jump
 			t := image.Topic(row.Topic)
 			isRunning := t != nil && t.Desired != messages.DesiredStopped
@@ -70,10 +71,8 @@ func (n *Node) IsStopping(mirror string) bool {
 			if p.Leader != n.config.Node {
 				continue
 			}
-			if r, err := n.config.Replicas.Get(messages.TopicPartition{
-				Topic:     t.Name,
-				Partition: int32(i),
-			}); err == nil && r.State().ReadOnly {
+			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
+			if r, err := n.config.Replicas.Get(tp); err == nil && r.State().ReadOnly {
 				return true
 			}
 		}

@@ -150,8 +150,9 @@ func findGivenUp(
 		if err != nil {
 			return nil, err
 		}
-		if h, _ := batch.ParseHeader(read); h.BaseOffset >= to ||
-			(h.Records == 0 && h.LastOffset() >= to-1) || len(read) == 0 {
+		h, _ := batch.ParseHeader(read)
+		isCoveredByEmptyBatch := h.Records == 0 && h.LastOffset() >= to-1
+		if h.BaseOffset >= to || isCoveredByEmptyBatch || len(read) == 0 {
 			ranges = append(ranges, messages.MissingRange{Cause: messages.LossGivenUp, From: from, To: to})
 		}
 	}

@@ -44,8 +44,10 @@ func (n *Node) describePartition(h *partition.Handle) *pb.PartitionState {
 		s.LogStart = rs.LogStart
 		s.LogEnd = rs.End
 		s.HighWatermark = rs.HighWatermark
-		s.Mode, s.Generation, s.ReadOnly, s.LatestLogEpoch = rs.Mode.String(), rs.Generation, rs.ReadOnly,
-			r.Log().LatestEpoch()
+		s.Mode = rs.Mode.String()
+		s.Generation = rs.Generation
+		s.ReadOnly = rs.ReadOnly
+		s.LatestLogEpoch = r.Log().LatestEpoch()
 	}
 	leader, _, known := n.Mirrors.View(h.Mirror).Leader(h.TopicPartition)
 	if known {
@@ -162,8 +164,9 @@ func (n *Node) listPartitions(_ context.Context, q *pb.PartitionListQuery) (*pb.
 		tp := h.TopicPartition
 		after := q.GetAfterTopic() == "" ||
 			cmp.Or(cmp.Compare(tp.Topic, q.GetAfterTopic()), cmp.Compare(tp.Partition, q.GetAfterPartition())) > 0
-		if after && (q.GetMirror() == "" || h.Mirror == q.GetMirror()) &&
-			(q.GetTopic() == "" || tp.Topic == q.GetTopic()) {
+		matchesMirror := q.GetMirror() == "" || h.Mirror == q.GetMirror()
+		matchesTopic := q.GetTopic() == "" || tp.Topic == q.GetTopic()
+		if after && matchesMirror && matchesTopic {
 			found = append(found, h)
 		}
 		return true

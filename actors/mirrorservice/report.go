@@ -45,7 +45,9 @@ func (n *Node) Report(name string) *protection.Report {
 	}
 	r.Findings = append(r.Findings, checked.Topics...)
 	for _, f := range checked.Others {
-		if (!failedOver || f.AfterFailover) && (f.Kind != protection.KindLoginFails || !outage.Down()) {
+		stillApplies := !failedOver || f.AfterFailover
+		isExplainedByOutage := f.Kind == protection.KindLoginFails && outage.Down()
+		if stillApplies && !isExplainedByOutage {
 			r.Findings = append(r.Findings, f)
 		}
 	}
@@ -76,7 +78,9 @@ func (n *Node) Report(name string) *protection.Report {
 		f.Topics = slices.Sorted(slices.Values(f.Topics))
 		f.Groups = slices.Sorted(slices.Values(f.Groups))
 		// After a failover from a lost source, there is nothing left to protect.
-		f.Risk = f.Risk && (reachable || !failedOver || (f.Kind == protection.KindStopped && mayTakeWrites))
+		leftLostSource := !reachable && failedOver
+		mayMissWrites := f.Kind == protection.KindStopped && mayTakeWrites
+		f.Risk = f.Risk && (!leftLostSource || mayMissWrites)
 	}
 	r.Findings = append(oldsource.Findings(m, topics), r.Findings...) // they are more urgent than the stop itself
 	n.config.Targets.AddToReport(r, image, name, n.config.Clock.Now(), n.ProtectionLimits().RPO)
@@ -123,8 +127,8 @@ func (n *Node) fileFindings(image *metadata.Image, name string) (findings []prot
 				"its log has the reason", n.config.Node),
 		})
 	}
-	if file.DeclaresTarget(name) && image.Target(name) == nil && !image.HasFailedOver(name) &&
-		!metadata.WasReversed(image.TopicsOfMirror(name)) {
+	lacksTarget := file.DeclaresTarget(name) && image.Target(name) == nil
+	if lacksTarget && !image.HasFailedOver(name) && !metadata.WasReversed(image.TopicsOfMirror(name)) {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetStalled, Risk: true,
 			Text: fmt.Sprintf("the target in the mirrors file has not been added, so a failover would make the "+
@@ -163,10 +167,8 @@ func (n *Node) findDamage(
 			if t.Partitions[i].Leader != n.config.Node {
 				continue
 			}
-			if _, err := n.config.Replicas.Get(messages.TopicPartition{
-				Topic:     t.Name,
-				Partition: int32(i),
-			}); persistence.IsDamage(err) {
+			led := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
+			if _, err := n.config.Replicas.Get(led); persistence.IsDamage(err) {
 				offline = append(offline, strconv.Itoa(i))
 			}
 		}

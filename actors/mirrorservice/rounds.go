@@ -30,7 +30,8 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		}
 		known, _, _ := view.Leader(p.TopicPartition)
 		if p.Leader != messages.NoNode && h.Status().State == messages.StateMirroring {
-			outdated = outdated || p.Epoch > known.Epoch || (p.Epoch == known.Epoch && p.Leader != known.ID)
+			hasNewerLeader := p.Epoch > known.Epoch || (p.Epoch == known.Epoch && p.Leader != known.ID)
+			outdated = outdated || hasNewerLeader
 		}
 		p.ValidAt = max(0, p.ValidAt-ahead)
 		reached := h.Lag().Cover(now, p.RoundEnd, p.ISRShortfall)
@@ -38,7 +39,8 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 		state := h.Status().State
 		progress := lag.Progress
 		halted := state == messages.StatePaused || state == messages.StateFailed || lag.LastError != nil
-		if halted && ((progress.SeenAt != 0 && progress.End == p.Offset) || p.Offset == 0) {
+		hasAllRecords := (progress.SeenAt != 0 && progress.End == p.Offset) || p.Offset == 0
+		if halted && hasAllRecords {
 			reached = p.Round // nothing is fetched, but the source has no new records either
 		}
 		response[i] = &source.CoveredPartition{

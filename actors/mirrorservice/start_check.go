@@ -167,13 +167,13 @@ func (n *Node) prepareStart(
 		}
 		if check.LastEpochs, check.Err = n.LastMirrorEpochs(ctx, t); check.Err == nil {
 			facts := partition.StartFacts{Force: cmd.Force, Unknown: partition.LoopCheckFailure(loop, cmd.Force)}
-			facts.Own, facts.Source = check.LastEpochs, mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name,
-				len(t.Partitions))
+			facts.Own = check.LastEpochs
+			facts.Source = mirrors.LastMirrorEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			facts.Reached = mirrors.ReachedEpochs(cmd.Mirror, image.ClusterID(), t.Name, len(t.Partitions))
 			check.StartOffsets = higherOffsets(t.StartOffsets(), mirrors.StartOffsets(image.ClusterID(), t.Name),
 				len(t.Partitions))
-			facts.KeepBelow, facts.Rewound = check.StartOffsets, mirrors.IsRewound(cmd.Mirror,
-				image.ClusterID(), t.Name)
+			facts.KeepBelow = check.StartOffsets
+			facts.Rewound = mirrors.IsRewound(cmd.Mirror, image.ClusterID(), t.Name)
 			request.Topics[t.Name] = facts
 		}
 	}
@@ -278,7 +278,8 @@ func (n *Node) planLocalPartitions(ctx context.Context, r planRequest) ([]messag
 	for i := range rows {
 		group.Go(func() error {
 			if err := n.Partitions.PlanStart(ctx, r.Mirror, r.Topics[rows[i].Topic], &rows[i]); err != nil {
-				rows[i].Unknown, rows[i].Reason = true, err.Error()
+				rows[i].Unknown = true
+				rows[i].Reason = err.Error()
 			}
 			return nil
 		})

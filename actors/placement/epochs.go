@@ -48,7 +48,8 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 		s := r.State()
 		mayBeCopied := !messages.IsInternalTopic(tp.Topic) || tp.Topic == messages.TransactionStateTopic ||
 			tp.Topic == messages.ConsumerOffsetsTopic
-		if r.Leads() && s.Mode == messages.ModeWritable && mayBeCopied && c.Recovered(tp) {
+		takesWrites := r.Leads() && s.Mode == messages.ModeWritable
+		if takesWrites && mayBeCopied && c.Recovered(tp) {
 			bumps = append(bumps, messages.EpochBump{
 				TopicID:        r.Key().TopicID,
 				Partition:      tp.Partition,

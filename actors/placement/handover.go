@@ -70,9 +70,10 @@ func TransferableLeaders(
 			if p.Leader != leaderID {
 				continue
 			}
-			if slices.ContainsFunc(p.Replicas, func(id messages.NodeID) bool {
+			canTakeOver := func(id messages.NodeID) bool {
 				return id != leaderID && slices.Contains(candidates, id) && inSync(id, t.Key(int32(i)))
-			}) {
+			}
+			if slices.ContainsFunc(p.Replicas, canTakeOver) {
 				count++
 			}
 		}

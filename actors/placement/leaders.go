@@ -61,8 +61,8 @@ func (l *Leaders) Reconcile(img *metadata.Image) messages.Command {
 	heartbeats := map[messages.NodeID]membership.Heartbeat{}
 	for _, id := range cmd.Live {
 		if b, _, ok := l.Members.LastHeartbeat(id); ok {
-			heartbeats[id], cmd.Behind[id] = b, replica.ExpandBehind(replica.DecodeBehind(b.Extension),
-				img.PartitionKeys)
+			heartbeats[id] = b
+			cmd.Behind[id] = replica.ExpandBehind(replica.DecodeBehind(b.Extension), img.PartitionKeys)
 		}
 	}
 	cmd.Lagging = l.progress.laggingNodes(l.Clock.Now(), heartbeats)
@@ -120,6 +120,9 @@ func (t *assignmentTracker) staleNodes(
 
 // replicasDiffer reports whether any partition is new or has a different set of replicas.
 func replicasDiffer(before, now *metadata.Image) bool {
+	sorted := func(ids []messages.NodeID) []messages.NodeID {
+		return slices.SortedFunc(slices.Values(ids), cmp.Compare)
+	}
 	for _, t := range now.Topics() {
 		old := before.TopicByID(t.ID)
 		if old == t {
@@ -129,9 +132,8 @@ func replicasDiffer(before, now *metadata.Image) bool {
 			return true
 		}
 		for i, p := range t.Partitions {
-			if was := old.Partitions[i].Replicas; !slices.Equal(was, p.Replicas) &&
-				!slices.Equal(slices.SortedFunc(slices.Values(was), cmp.Compare),
-					slices.SortedFunc(slices.Values(p.Replicas), cmp.Compare)) {
+			was := old.Partitions[i].Replicas
+			if !slices.Equal(was, p.Replicas) && !slices.Equal(sorted(was), sorted(p.Replicas)) {
 				return true
 			}
 		}

@@ -70,7 +70,9 @@ type term struct {
 func (s *session) isLoaded(ctx context.Context) bool {
 	image := s.Image()
 	epoch := actors.MirrorCoordinator(image, s.mirror).LeaderEpoch
-	if image.Mirror(s.mirror) == nil || !s.Coordinator.Coordinates(s.mirror) || (s.history != nil && s.epoch != epoch) {
+	coordinates := image.Mirror(s.mirror) != nil && s.Coordinator.Coordinates(s.mirror)
+	isOutdated := s.history != nil && s.epoch != epoch
+	if !coordinates || isOutdated {
 		s.resign()
 		return false
 	}
@@ -151,8 +153,13 @@ func (s *session) step(ctx context.Context) time.Duration {
 	if !s.isLoaded(ctx) || s.publish() != nil {
 		return roleInterval
 	}
-	if s.watchRemovals(ctx) != nil || s.publish() != nil || (s.isPointDue() && s.takePoint(ctx) != nil) ||
-		s.publish() != nil {
+	if s.watchRemovals(ctx) != nil || s.publish() != nil {
+		return roleInterval
+	}
+	if s.isPointDue() && s.takePoint(ctx) != nil {
+		return roleInterval
+	}
+	if s.publish() != nil {
 		return roleInterval
 	}
 	return stepInterval
@@ -174,8 +181,8 @@ func (s *session) isPointDue() bool {
 func (s *session) countAwaited(mi *metadata.Mirror) (n int) {
 	rounds := s.Mirrors.Rounds(s.mirror)
 	for _, t := range s.Image().TopicsOfMirror(s.mirror) {
-		if rounds == nil || !t.IsMirrored() || !s.history.Awaits(t.Name) || !mi.Holds(t.Name) || isPending(t) ||
-			s.Mirrors.TopicOffsetSyncAge(s.mirror, t.Name) < 0 {
+		lacksPoint := rounds != nil && t.IsMirrored() && s.history.Awaits(t.Name) && mi.Holds(t.Name)
+		if !lacksPoint || isPending(t) || s.Mirrors.TopicOffsetSyncAge(s.mirror, t.Name) < 0 {
 			continue
 		}
 		caughtUp := true

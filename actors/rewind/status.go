@@ -133,8 +133,8 @@ func (s *session) watchRemovals(ctx context.Context) error {
 	}
 	isWatched := func(name string) bool {
 		t := image.Topic(name)
-		return t != nil && t.Mirror == s.mirror && t.IsMirrored() &&
-			!waivers.Covers(protection.KindEarlyRemoval, name) &&
+		isMirrored := t != nil && t.Mirror == s.mirror && t.IsMirrored()
+		return isMirrored && !waivers.Covers(protection.KindEarlyRemoval, name) &&
 			!slices.Contains(waivers, string(protection.KindEarlyRemoval))
 	}
 	changed := s.history.Review(now.UnixMilli(),
@@ -175,8 +175,9 @@ func (s *session) readRemains(ctx context.Context, image *metadata.Image, q part
 		var sum rewind.Remains
 		for i := range t.Partitions {
 			if r, ok := reported[messages.TopicPartition{Topic: name, Partition: int32(i)}]; ok {
-				partitions, sum.Quarantined, sum.ExpireAt = append(partitions, r), sum.Quarantined+
-					r.Quarantined, protection.Earliest(sum.ExpireAt, r.ExpireAt)
+				partitions = append(partitions, r)
+				sum.Quarantined += r.Quarantined
+				sum.ExpireAt = protection.Earliest(sum.ExpireAt, r.ExpireAt)
 			}
 		}
 		// Try again later. The partitions that did not respond may have more records left than the others have lost.
@@ -215,8 +216,10 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		known := true
 		for _, r := range byKey[k] {
 			remains, reported := s.remains[r.Topic]
-			f.Topics, at, before, removed = append(f.Topics, r.Topic), protection.Earliest(at, r.At),
-				protection.Earliest(before, r.Before), removed+r.Offsets
+			f.Topics = append(f.Topics, r.Topic)
+			at = protection.Earliest(at, r.At)
+			before = protection.Earliest(before, r.Before)
+			removed += r.Offsets
 			kept = kept + min(remains.Quarantined, r.Offsets)
 			expireAt = protection.Earliest(expireAt, remains.ExpireAt)
 			known = known && reported

@@ -284,8 +284,8 @@ func (c *Coordinator) startOffsetUpdates(mirror string, g *pb.GroupOffsets) []gr
 	image := c.states.Image()
 	for _, o := range g.GetOffsets() {
 		t := image.Topic(o.GetTopic())
-		if t == nil || t.Mirror != mirror || t.Desired != messages.DesiredActive ||
-			int(o.GetPartition()) >= len(t.Partitions) {
+		isActive := t != nil && t.Mirror == mirror && t.Desired == messages.DesiredActive
+		if !isActive || int(o.GetPartition()) >= len(t.Partitions) {
 			continue
 		}
 		out = append(out, groups.ShareSet{

@@ -125,7 +125,8 @@ func (s *txnShard) sendMarkers(c actor.Context, node messages.NodeID) {
 		return
 	}
 	marks := q.queue[node][:n:n]
-	if q.queue[node] = q.queue[node][n:]; len(q.queue[node]) == 0 {
+	q.queue[node] = q.queue[node][n:]
+	if len(q.queue[node]) == 0 {
 		delete(q.queue, node)
 	}
 	q.inFlight[node] = true

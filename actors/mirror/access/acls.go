@@ -94,7 +94,10 @@ func (a *sourceAccess) isListed() bool { return a != nil && !a.noAuthorizer && !
 // refusal unless the same request has succeeded before.
 func isInconclusive(err error, succeededBefore bool) bool {
 	refused := fetch.IsDenied(err) || errors.Is(err, fetch.ErrUnsupported) || errors.Is(err, fetch.ErrSecurityDisabled)
-	return err != nil && !refused && (succeededBefore || fetch.IsTransient(err))
+	if err == nil || refused {
+		return false
+	}
+	return succeededBefore || fetch.IsTransient(err)
 }
 
 // mirroredTopics returns the sorted names of a mirror's topics that are not stopped.
@@ -281,16 +284,17 @@ func planACLs(mirror string, rules config.ACLRules, local []metadata.StoredACL, 
 			plan.notes = append(plan.notes, fmt.Sprintf("%s: %v", a, err))
 			continue
 		}
-		if current := now[a]; current == nil ||
-			(len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror)) ||
-			(current.Review == messages.ACLKept && len(current.Mirrors) == 1) { // the source has granted it again
+		current := now[a]
+		isOnlyOfOthers := current != nil && len(current.Mirrors) > 0 && !slices.Contains(current.Mirrors, mirror)
+		isGrantedAgain := current != nil && current.Review == messages.ACLKept && len(current.Mirrors) == 1
+		if current == nil || isOnlyOfOthers || isGrantedAgain {
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a})
 		}
 	}
 	for i := range local {
 		a := &local[i]
-		if !onSource[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror) &&
-			rules.Match(a.ACL) {
+		isRevoked := !onSource[a.ACL] && a.Type != messages.ACLClusterMirror && slices.Contains(a.Mirrors, mirror)
+		if isRevoked && rules.Match(a.ACL) {
 			plan.changes = append(plan.changes, messages.ACLChange{ACL: a.ACL, Gone: true})
 		}
 	}
@@ -315,8 +319,8 @@ func (p *aclPlan) addRoutes(image *metadata.Image, mirror string, rules config.A
 			continue
 		}
 		stored := image.ACL(a.ACL())
-		if stored == nil || stored.Via == a.Via || !slices.Contains(stored.Mirrors, mirror) ||
-			!rules.Match(stored.ACL) {
+		isRerouted := stored != nil && stored.Via != a.Via
+		if !isRerouted || !slices.Contains(stored.Mirrors, mirror) || !rules.Match(stored.ACL) {
 			continue
 		}
 		if c := (messages.ACLChange{ACL: stored.ACL, Review: stored.Review, Via: a.Via}); image.FollowACL(mirror, c,

@@ -106,7 +106,9 @@ func (s *Pass) CheckSettings(ctx context.Context) error {
 			"Compare "+config.TransactionMaxTimeout+", "+config.AutoCreateTopics+" and "+
 				config.AllowEveryoneIfNoACL+" by hand.")
 	}
-	next.readable, next.limits, next.turn = err == nil, parseLimits(values), next.turn+1
+	next.readable = err == nil
+	next.limits = parseLimits(values)
+	next.turn++
 	if next.openness, err = s.findOpenness(ctx, values, seen.acls); err != nil {
 		return err
 	}
@@ -197,8 +199,8 @@ func topicsOfOthers(acls []messages.ACL, own string) (names []string) {
 		if name == messages.ACLWildcard {
 			name = probeTopic
 		}
-		if a.Type != messages.ACLTopic || tried[name] || len(tried) == guardedTopicsMax ||
-			messages.CheckTopicName(name) != nil {
+		isUntriedTopic := a.Type == messages.ACLTopic && !tried[name]
+		if !isUntriedTopic || len(tried) == guardedTopicsMax || messages.CheckTopicName(name) != nil {
 			continue
 		}
 		tried[name] = true
@@ -410,8 +412,9 @@ func (j *judgement) settingFindings() (out []protection.Finding) {
 	for _, l := range limits {
 		theirs, known := seen.limits[l.key]
 		ours := j.node.Int64(l.key)
-		if !known || theirs == ours || (theirs < ours) != l.isMinimum ||
-			(l.key == config.TransactionMaxTimeout && len(tooLong) > 0) {
+		isStricter := known && theirs != ours && (theirs < ours) == l.isMinimum
+		isReportedAsRisk := l.key == config.TransactionMaxTimeout && len(tooLong) > 0
+		if !isStricter || isReportedAsRisk {
 			continue
 		}
 		note := protection.Finding{

@@ -58,7 +58,8 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 	j := s.judged.Load()
 	seen := s.seen.Load()
 	// Every report asks, and the work grows with the number of ACLs.
-	if j == nil || j.image != image || j.seen != seen || j.standby != s.findStandby(image, mirror) {
+	sameInputs := j != nil && j.image == image && j.seen == seen
+	if !sameInputs || j.standby != s.findStandby(image, mirror) {
 		j = s.newJudgement(image, mirror, seen)
 		denied, ownDenials := j.denialFindings()
 		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), denied, j.refusalFindings(),
@@ -139,9 +140,8 @@ func (j *judgement) withheldGrants() []protection.Finding {
 // withheld on topics. They do apply to groups and transactional IDs, because Kagami does not record which source those
 // came from.
 func (j *judgement) otherSources() []protection.Finding {
-	if !slices.ContainsFunc(j.image.Mirrors(), func(m *metadata.Mirror) bool {
-		return j.image.SourceOf(m.Name) != j.source
-	}) {
+	hasOtherSource := func(m *metadata.Mirror) bool { return j.image.SourceOf(m.Name) != j.source }
+	if !slices.ContainsFunc(j.image.Mirrors(), hasOtherSource) {
 		return nil
 	}
 	theirs := map[messages.ACLResourceType][]string{}
@@ -152,7 +152,8 @@ func (j *judgement) otherSources() []protection.Finding {
 	}
 	for _, a := range j.image.ACLs() { // in the order of their names
 		isOthers := slices.ContainsFunc(a.Mirrors, func(m string) bool { return j.image.SourceOf(m) != j.source })
-		if isOthers && a.ACL.AllowsUse() && (a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID) {
+		isOnGroupOrTransaction := a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID
+		if isOthers && a.ACL.AllowsUse() && isOnGroupOrTransaction {
 			theirs[a.Type] = append(theirs[a.Type], a.Name)
 		}
 	}

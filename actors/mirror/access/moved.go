@@ -65,9 +65,10 @@ func newMoved(image *metadata.Image, static map[string]string) *moved {
 	for _, a := range image.ACLs() {
 		m.patterns[patternOf(a.ACL)] = true
 		for _, op := range []messages.ACLOperation{messages.ACLRead, messages.ACLWrite} {
-			if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && a.Includes(op) &&
-				len(a.CoveredIn(m.topics)) > 0 {
-				m.grants[grant{a.Principal, op}], m.grants[grant{"", op}] = true, true
+			grantsTopics := a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && a.Includes(op)
+			if grantsTopics && len(a.CoveredIn(m.topics)) > 0 {
+				m.grants[grant{a.Principal, op}] = true
+				m.grants[grant{"", op}] = true
 			}
 		}
 	}
@@ -157,17 +158,20 @@ func (m *moved) protectACLs(
 		existing := m.image.ACL(c.ACL)
 		allows := c.Permission == messages.ACLAllow
 		names, pending := m.reached(c.ACL)
+		isOnGroupOrTransaction := c.Type == messages.ACLGroup || c.Type == messages.ACLTransactionalID
+		mayTakeAccess := c.Gone || !allows || m.allowIfNone
+		isTransactionPrefix := c.Type == messages.ACLTransactionalID && c.Pattern == messages.ACLPrefixed
+		reachesOwnName := slices.Equal(names, []string{c.Name}) && c.Pattern == messages.ACLLiteral
 		switch {
 		case c.Gone && !allows, !c.Gone && existing != nil:
 			rest = append(rest, c)
-		case m.inUseErr != nil && (c.Type == messages.ACLGroup || c.Type == messages.ACLTransactionalID) &&
-			(c.Gone || !allows || m.allowIfNone):
+		case m.inUseErr != nil && isOnGroupOrTransaction && mayTakeAccess:
 			// It is unknown which groups and transactional IDs are in use, so the change waits for the next sync.
 		case c.Gone && existing.Review == messages.ACLKept && m.mayNeed(c.ACL):
 			// A restart or a second instance must not find the grant gone or narrowed.
-		case c.Gone && c.Type == messages.ACLTransactionalID && c.Pattern == messages.ACLPrefixed && m.mayNeed(c.ACL):
+		case c.Gone && isTransactionPrefix && m.mayNeed(c.ACL):
 			kept[c.ACL] = true // each new instance of Kafka Streams or Connect makes up an ID with the prefix
-		case c.Gone && (pending || (slices.Equal(names, []string{c.Name}) && c.Pattern == messages.ACLLiteral)):
+		case c.Gone && (pending || reachesOwnName):
 			kept[c.ACL] = true
 		case c.Gone:
 			for _, name := range names {

@@ -53,8 +53,10 @@ func Preview(ctx context.Context, run syncrun.Run, options PreviewOptions) ([]pr
 		return nil, err
 	}
 	run.Shared = &syncrun.Shared{Mirror: run.Mirror, Node: run.Node, Host: host, Clock: run.Clock}
-	run.Connection, run.ClusterID, run.Brokers, run.Log = actors.ConnectionConfigs(mi.Configs), cluster.ID,
-		cluster.Brokers, zap.NewNop()
+	run.Connection = actors.ConnectionConfigs(mi.Configs)
+	run.ClusterID = cluster.ID
+	run.Brokers = cluster.Brokers
+	run.Log = zap.NewNop()
 	state := NewSync(options.Static, options.Secrets, func(context.Context, []messages.ACL) (InUse, error) {
 		return InUse{}, nil
 	})

@@ -39,8 +39,8 @@ func (j *judgement) leftOut(kind messages.ACLResourceType) (out []messages.ACL) 
 		return nil // the sync fails and reports it
 	}
 	for _, a := range j.seen.acls.acls {
-		if a.Type == kind && a.AllowsUse() && a.Principal != messages.ACLUserPrefix+j.seen.own &&
-			(!rules.Match(a) || !j.seen.authorizes) {
+		isApplicationGrant := a.Type == kind && a.AllowsUse() && a.Principal != messages.ACLUserPrefix+j.seen.own
+		if isApplicationGrant && (!rules.Match(a) || !j.seen.authorizes) {
 			out = append(out, a)
 		}
 	}

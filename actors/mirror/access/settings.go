@@ -141,12 +141,14 @@ func (s *Pass) copySettings(
 	var kept []messages.SettingChange
 	changes = slices.DeleteFunc(changes, func(c messages.SettingChange) bool {
 		value, exists := image.Setting(s.state.secrets, c.Setting)
-		held := moved.controls(c.Setting, exists) && (c.Gone || !exists || !value.Equal(c.Value))
+		differs := c.Gone || !exists || !value.Equal(c.Value)
+		held := moved.controls(c.Setting, exists) && differs
 		if held {
 			skipped[c.Setting] = errMoved
 		}
 		// A failback must bring the credential back. The applications can start without a quota or a group config.
-		if held && c.Gone && c.Setting.Kind == messages.SettingCredential && !image.Owners(c.Setting).Kept {
+		removesCredential := c.Gone && c.Setting.Kind == messages.SettingCredential
+		if held && removesCredential && !image.Owners(c.Setting).Kept {
 			kept = append(kept, messages.SettingChange{Setting: c.Setting, Gone: true, Kept: true})
 		}
 		return held

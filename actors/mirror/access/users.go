@@ -46,7 +46,8 @@ func (s *Pass) SyncUsers(ctx context.Context) error {
 		if err == nil {
 			return s.importUsers(ctx, credentials, excluded)
 		}
-		seen.importFailed, notes = true, []protection.Finding{s.importFailure(err)}
+		seen.importFailed = true
+		notes = []protection.Finding{s.importFailure(err)}
 	}
 	listed, err := s.Source.ScramUsers(ctx)
 	previous := s.state.seen.Load().users
@@ -127,8 +128,8 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 	granted = map[string]bool{}
 	for _, a := range j.seen.acls.acls {
 		name, isUser := strings.CutPrefix(a.Principal, messages.ACLUserPrefix)
-		if isUser && a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow &&
-			len(a.CoveredIn(j.topics)) > 0 {
+		grantsTopics := a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow
+		if isUser && grantsTopics && len(a.CoveredIn(j.topics)) > 0 {
 			granted[name] = true
 		}
 	}
@@ -156,7 +157,8 @@ func (j *judgement) userFindings() []protection.Finding {
 	granted, anyone := j.topicUsers()
 	withheld := j.foreignUsers()
 	plain := config.PlainUsers(j.static)
-	conflicts, missing := map[string]bool{}, map[string][]string{} // the latter by advice
+	conflicts := map[string]bool{}
+	missing := map[string][]string{} // by advice
 	var doubtful []string
 	for name, onTopics := range withheld {
 		if onTopics && isNeeded(name) {

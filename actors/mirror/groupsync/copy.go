@@ -226,13 +226,15 @@ func (s *syncer) readPicked(
 			}
 		}
 	}
-	if synced = maps.Clone(topics); len(used) > 0 && !s.Do(ctx, syncrun.Groups, func(ctx context.Context) error {
+	synced = maps.Clone(topics)
+	dropReplaced := func(ctx context.Context) error {
 		replaced, err := s.FindReplacedTopics(ctx, slices.Sorted(maps.Keys(used)))
 		for name := range replaced {
 			delete(synced, name)
 		}
 		return err
-	}) {
+	}
+	if len(used) > 0 && !s.Do(ctx, syncrun.Groups, dropReplaced) {
 		return nil, nil, false
 	}
 	return found, synced, consumersOK && sharesOK

@@ -238,7 +238,9 @@ func (g *Gate) update() bool {
 
 // describe returns what an operator must know about the horizon.
 func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []string) (out []protection.Finding) {
-	held := (h.roundsBehind > 0 && holderPaused) || (h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter)
+	heldByPause := h.roundsBehind > 0 && holderPaused
+	heldForLong := h.roundsBehind > 1 && r.Newest.Sub(h.heldSince) >= heldNoteAfter
+	held := heldByPause || heldForLong
 	limit := "for up to five minutes"
 	repeated := "the latest work"
 	heldSince := h.heldSince

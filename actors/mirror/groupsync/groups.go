@@ -132,7 +132,9 @@ type shortfall struct {
 func findShortfall(offsets committedOffsets, ranges map[messages.TopicPartition]logRange) (out shortfall) {
 	for tp, c := range offsets {
 		r, ok := ranges[tp]
-		unsettled := (r.behind && c.Offset > r.end) || (r.onlyOnSource < 0 && c.Offset < r.start)
+		aheadOfCopy := r.behind && c.Offset > r.end
+		mayBeOnlyOnSource := r.onlyOnSource < 0 && c.Offset < r.start
+		unsettled := aheadOfCopy || mayBeOnlyOnSource
 		switch {
 		case !ok && !slices.Contains(out.skipped, tp.Topic):
 			out.skipped = append(out.skipped, tp.Topic)

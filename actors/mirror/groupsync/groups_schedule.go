@@ -88,7 +88,8 @@ func (s *groupSchedule) list(selected []fetch.SourceGroup, total int, complete b
 	}
 	s.order = append(s.order, added...)
 	if complete {
-		s.byName, s.relistAt = listed, now.Add(time.Duration(total)*time.Second/listedPerSecond)
+		s.byName = listed
+		s.relistAt = now.Add(time.Duration(total) * time.Second / listedPerSecond)
 		s.order = slices.DeleteFunc(s.order, func(g *scheduledGroup) bool { return listed[g.name] == nil })
 	}
 }
@@ -200,6 +201,9 @@ func (s *groupSchedule) observe(
 		g.topics = slices.Clone(slices.Compact(topics))
 		changed = true
 	}
-	g.unread, g.retry, g.offsets, g.shardEnd = false, false, len(offsets), shardEnd(shardEnds, g.name)
+	g.unread = false
+	g.retry = false
+	g.offsets = len(offsets)
+	g.shardEnd = shardEnd(shardEnds, g.name)
 	return changed
 }

@@ -68,13 +68,17 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 	counted := make(map[messages.TopicPartition]time.Time, len(h.counted))
 	for tp, c := range r.Partitions {
 		// Nothing more can be copied from a topic that the source has deleted, so waiting is of no use.
-		if (!r.Unconfirmed && r.Gone[tp.Topic]) || (c.FirstCopy && !c.Replaced) || !ordinary(tp.Topic) {
+		isDeleted := !r.Unconfirmed && r.Gone[tp.Topic]
+		isFirstCopy := c.FirstCopy && !c.Replaced
+		if isDeleted || isFirstCopy || !ordinary(tp.Topic) {
 			continue
 		}
 		counted[tp] = cmp.Or(h.counted[tp], r.Newest)
 		since, known := h.overtaken[tp]
 		// A failover would restore a replaced log, so its progress must stay for as long as the copy takes.
-		if limit := h.marks[0].began; overdue && !c.Replaced && c.Round.Before(limit) && !counted[tp].After(limit) {
+		limit := h.marks[0].began
+		isBehindLimit := c.Round.Before(limit) && !counted[tp].After(limit)
+		if overdue && !c.Replaced && isBehindLimit {
 			overtaken[tp] = cmp.Or(since, r.Newest)
 			continue
 		}

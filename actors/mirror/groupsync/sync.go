@@ -302,7 +302,9 @@ func (o *Sync) clearPending(ctx context.Context, s *syncer) {
 	var changes []messages.StartUpdate
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		start := t.Start.OffsetsPending
-		if last, ok := f.lastSync(t); ok && last.everyGroup && start != 0 && last.topic.Start.OffsetsPending == start {
+		last, ok := f.lastSync(t)
+		syncedEveryGroup := ok && last.everyGroup
+		if syncedEveryGroup && start != 0 && last.topic.Start.OffsetsPending == start {
 			changes = append(changes, messages.StartUpdate{Topic: t.Name, OffsetsCopied: start})
 		}
 	}
@@ -344,7 +346,9 @@ func (o *Sync) recordSync(mirror time.Time, sync *wholeSync, st *offsetStore) {
 	next := &offsetFreshness{mirror: mirror, topics: map[string]topicSync{}}
 	for _, t := range o.host.Image().TopicsOfMirror(o.mirror) {
 		last, ok := previous.lastSync(t)
-		if synced := sync.topics[t.Name]; synced != nil && !skipped[t.Name] && (!ok || !last.began.After(sync.began)) {
+		synced := sync.topics[t.Name]
+		hasNewerSync := ok && last.began.After(sync.began)
+		if synced != nil && !skipped[t.Name] && !hasNewerSync {
 			next.topics[t.Name] = topicSync{
 				topic:      synced,
 				began:      sync.began,

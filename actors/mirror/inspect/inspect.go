@@ -145,9 +145,8 @@ func madeUpNames(pattern string, selects func(string) bool) []string {
 // deniedPatterns returns the sorted patterns whose made-up names are all denied.
 func deniedPatterns(namesByPattern map[string][]string, denied []string) (patterns []string) {
 	for pattern, names := range namesByPattern {
-		if len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool {
-			return !slices.Contains(denied, name)
-		}) {
+		isAllowed := func(name string) bool { return !slices.Contains(denied, name) }
+		if len(names) > 0 && !slices.ContainsFunc(names, isAllowed) {
 			patterns = append(patterns, pattern)
 		}
 	}

@@ -76,7 +76,9 @@ func (r *Results) Reset() {
 // Pending returns the checks that have not run, possibly with repetitions.
 func (r *Results) Pending() (checks []protection.Check) {
 	for _, t := range checkedTasks {
-		if last := r.byTask[t.task].Load(); last == nil || (t.awaited && !last.succeeded && last.reported == nil) {
+		last := r.byTask[t.task].Load()
+		hasOutcome := last != nil && (last.succeeded || last.reported != nil)
+		if last == nil || (t.awaited && !hasOutcome) {
 			checks = append(checks, t.check)
 		}
 	}
@@ -87,7 +89,8 @@ func (r *Results) Pending() (checks []protection.Check) {
 func (r *Results) Findings() (found []protection.Finding) {
 	for _, t := range checkedTasks {
 		last := r.byTask[t.task].Load()
-		if last == nil || last.reported == nil || t.kind == "" || Refusal(last.reported) != "" {
+		keepsFailing := last != nil && last.reported != nil
+		if !keepsFailing || t.kind == "" || Refusal(last.reported) != "" {
 			continue
 		}
 		problem := fmt.Sprintf("reading or copying the source's %s keeps failing", t.task)

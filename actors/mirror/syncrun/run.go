@@ -110,7 +110,9 @@ func (r *Run) FindReplacedTopics(ctx context.Context, topics []string) (map[stri
 	for _, name := range topics {
 		// During a rolling upgrade to Kafka 2.8 or later, only some brokers report topic ids.
 		current, ok := now.Topics[name]
-		if t := r.Host.Image().Topic(name); !ok || current.Err != nil || t == nil || !t.IsCopyOf(current.ID) {
+		t := r.Host.Image().Topic(name)
+		isOnSource := ok && current.Err == nil
+		if !isOnSource || t == nil || !t.IsCopyOf(current.ID) {
 			out[name] = true
 		}
 	}

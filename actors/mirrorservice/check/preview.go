@@ -57,7 +57,9 @@ func (c *checker) preview(ctx context.Context) []string {
 	found = slices.Concat(inspected.Findings(c.local, found), inspected.OtherFindings(c.local), granted)
 	for i, f := range found {
 		if f.GenericText != "" && !c.request.MayDescribeCluster {
-			found[i].Text, found[i].Fix, found[i].TransactionalIDs = f.GenericText, "", nil
+			found[i].Text = f.GenericText
+			found[i].Fix = ""
+			found[i].TransactionalIDs = nil
 		}
 	}
 	waivers := protection.Waivers(config.MirrorValues(c.configs).List(config.MirrorChecksWaived))

@@ -181,8 +181,9 @@ func (m Mirror) differences(current map[string]string, stopped bool) (changes []
 	for _, key := range config.Mirror().Names() {
 		value, given := m.configs[key]
 		old, stored := current[key]
+		hasStopPatterns := key == config.MirrorTopicsExclude && stopped
 		switch {
-		case strings.HasPrefix(key, "mirror.") && (!given || (key == config.MirrorTopicsExclude && stopped)):
+		case strings.HasPrefix(key, "mirror.") && (!given || hasStopPatterns):
 			// Leave this key unchanged. Start and stop requests and the controller write some
 			// mirror.* keys, and the command line must not undo those changes.
 		case given && (!stored || old != value):
