@@ -60,7 +60,8 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	for i, p := range group {
 		req := p.body.(*kmsg.ProduceRequest)
 		resp := kmsg.NewPtrProduceResponse()
-		resp.Version, p.reply = req.Version, respond(resp)
+		resp.Version = req.Version
+		p.reply = respond(resp)
 		tx := s.prepareTxnProduce(ctx, p.request, req)
 		defer tx.releaseGuards()
 		targets[i] = s.produceTargets(p.request, req, resp, tx)
@@ -287,7 +288,9 @@ func (s *Server) finishAppend(target *produceTarget, part Partition) error {
 	case err != nil:
 		return err
 	}
-	rp.BaseOffset, rp.LogAppendTime, rp.LogStartOffset = a.FirstOffset, appendTime, part.State().LogStart
+	rp.BaseOffset = a.FirstOffset
+	rp.LogAppendTime = appendTime
+	rp.LogStartOffset = part.State().LogStart
 	return nil
 }
 

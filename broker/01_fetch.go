@@ -219,10 +219,12 @@ func (f *pendingFetch) readAllPartitions() (due bool) {
 		total += t.chunk.Len
 		// A follower that trails the client usually catches up within the wait time.
 		trails := t.code == kerr.OffsetNotAvailable.Code
-		due = due || (!trails && (t.code != 0 || t.diverging != nil || t.preferred != nil))
+		clientMustAct := t.code != 0 || t.diverging != nil || t.preferred != nil
+		due = due || (!trails && clientMustAct)
 		// A follower can apply an append before the leader does. A consumer that returns from it would
 		// reset its position on this error, so the whole response waits for the append.
-		ahead = ahead || (t.code == kerr.OffsetOutOfRange.Code && t.offset > t.state.End && f.selectsByRack())
+		isPastEnd := t.code == kerr.OffsetOutOfRange.Code && t.offset > t.state.End
+		ahead = ahead || (isPastEnd && f.selectsByRack())
 	}
 	return !ahead && (due || total >= min(int(f.req.MinBytes), f.maxBytes))
 }
@@ -255,7 +257,8 @@ func (t *fetchTarget) reset() {
 func (t *fetchTarget) fail(r *request, err error) {
 	part := t.part
 	t.reset()
-	t.part, t.code = part, r.errorCode(err)
+	t.part = part
+	t.code = r.errorCode(err)
 }
 
 // lookUpTopic looks up a topic by ID or by name.

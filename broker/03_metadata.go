@@ -178,8 +178,9 @@ func (s *Server) topicMetadata(
 		mp := kmsg.NewMetadataResponseTopicPartition()
 		mp.Partition = int32(n)
 		mp.LeaderEpoch = p.LeaderEpoch
-		mp.Replicas, mp.ISR, mp.OfflineReplicas = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n))),
-			s.offlineReplicas(p.Replicas)
+		mp.Replicas = nodeIDs(p.Replicas)
+		mp.ISR = inSync(p, t.Key(int32(n)))
+		mp.OfflineReplicas = s.offlineReplicas(p.Replicas)
 		mp.Leader = int32(s.advertisedLeader(img, p, r.listener))
 		if mp.Leader == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, mp.ISR) {
 			mp.Leader = int32(messages.NoNode)
@@ -260,8 +261,8 @@ func (s *Server) autoCreateTopics(
 	var cmd messages.CreateTopics
 	seen := map[string]bool{}
 	for _, t := range req.Topics {
-		if t.Topic == nil || seen[*t.Topic] || img.Topic(*t.Topic) != nil || messages.CheckTopicName(*t.Topic) != nil ||
-			messages.IsInternalTopic(*t.Topic) {
+		isMissing := t.Topic != nil && !seen[*t.Topic] && img.Topic(*t.Topic) == nil
+		if !isMissing || messages.CheckTopicName(*t.Topic) != nil || messages.IsInternalTopic(*t.Topic) {
 			continue
 		}
 		if !s.allowedCluster(r, OpCreate) && !s.allowed(r, OpCreate, KindTopic, *t.Topic) {

@@ -81,7 +81,8 @@ func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 				stored++
 			}
 			rp := kmsg.NewOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, r.errorCode(rejected)
+			rp.Partition = p.Partition
+			rp.ErrorCode = r.errorCode(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

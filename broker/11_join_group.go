@@ -61,7 +61,9 @@ func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	resp.Members = []kmsg.JoinGroupResponseMember{}
 	for _, m := range a.Members {
 		rm := kmsg.NewJoinGroupResponseMember()
-		rm.MemberID, rm.InstanceID, rm.ProtocolMetadata = m.Member, nilIfEmpty(m.Instance), m.Metadata
+		rm.MemberID = m.Member
+		rm.InstanceID = nilIfEmpty(m.Instance)
+		rm.ProtocolMetadata = m.Metadata
 		resp.Members = append(resp.Members, rm)
 	}
 	return respond(resp)

@@ -41,7 +41,9 @@ func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 	default:
 		for i, m := range req.Members {
 			rm := kmsg.NewLeaveGroupResponseMember()
-			rm.MemberID, rm.InstanceID, rm.ErrorCode = m.MemberID, m.InstanceID, r.errorCode(a.Members[i])
+			rm.MemberID = m.MemberID
+			rm.InstanceID = m.InstanceID
+			rm.ErrorCode = r.errorCode(a.Members[i])
 			resp.Members = append(resp.Members, rm)
 		}
 	}

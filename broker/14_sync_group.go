@@ -51,7 +51,8 @@ func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}
-	resp.ProtocolType, resp.Protocol, resp.MemberAssignment = nilIfEmpty(a.ProtocolType),
-		nilIfEmpty(a.Protocol), a.Assignment
+	resp.ProtocolType = nilIfEmpty(a.ProtocolType)
+	resp.Protocol = nilIfEmpty(a.Protocol)
+	resp.MemberAssignment = a.Assignment
 	return respond(resp)
 }

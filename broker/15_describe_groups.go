@@ -46,8 +46,10 @@ func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 		}
 		for _, m := range a.Members {
 			gm := kmsg.NewDescribeGroupsResponseGroupMember()
-			gm.MemberID, gm.InstanceID, gm.ClientID, gm.ClientHost = m.Member, nilIfEmpty(m.Instance),
-				m.ClientID, m.ClientHost
+			gm.MemberID = m.Member
+			gm.InstanceID = nilIfEmpty(m.Instance)
+			gm.ClientID = m.ClientID
+			gm.ClientHost = m.ClientHost
 			gm.ProtocolMetadata = m.Metadata
 			gm.MemberAssignment = m.Assignment
 			g.Members = append(g.Members, gm)

@@ -29,8 +29,8 @@ func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	states := newNameFilter(req.StatesFilter)
 	types := newNameFilter(req.TypesFilter)
 	for _, g := range listed {
-		if !states.matches(g.State) || !types.matches(g.Type) ||
-			(!all && !s.allowed(r, OpDescribe, KindGroup, g.Group)) {
+		isSelected := states.matches(g.State) && types.matches(g.Type)
+		if !isSelected || (!all && !s.allowed(r, OpDescribe, KindGroup, g.Group)) {
 			continue
 		}
 		rg := kmsg.NewListGroupsResponseGroup()

@@ -23,7 +23,8 @@ func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	resp := kmsg.NewPtrSASLHandshakeResponse()
 	resp.Version = req.Version
 	ses := r.conn.session
-	if ses == nil || ses.exchange != nil || (ses.user != "" && (ses.expires.IsZero() || req.Version == 0)) {
+	cannotReauthenticate := ses != nil && ses.user != "" && (ses.expires.IsZero() || req.Version == 0)
+	if ses == nil || ses.exchange != nil || cannotReauthenticate {
 		resp.ErrorCode = kerr.IllegalSaslState.Code
 		return respond(resp)
 	}

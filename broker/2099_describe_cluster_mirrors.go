@@ -131,13 +131,14 @@ func (s *Server) encodeReport(r *request, mirror string) []byte {
 			return !s.allowed(r, OpDescribe, KindGroup, group)
 		})
 		f.Hidden = named - len(f.Topics) - len(f.Groups)
-		if f.Risk || f.Kind.AffectsWork() || f.Hidden < named || named == 0 {
+		isAllHidden := f.Hidden >= named && named != 0
+		if f.Risk || f.Kind.AffectsWork() || !isAllHidden {
 			report.Findings = append(report.Findings, f)
 		}
 	}
 	report.Findings = slices.CompactFunc(report.Findings, func(a, b protection.Finding) bool {
-		return a.GenericText != "" && a.Text == b.Text && slices.Equal(a.Topics, b.Topics) &&
-			slices.Equal(a.Groups, b.Groups)
+		sameGenericText := a.GenericText != "" && a.Text == b.Text
+		return sameGenericText && slices.Equal(a.Topics, b.Topics) && slices.Equal(a.Groups, b.Groups)
 	})
 	encoded, _ := json.Marshal(report) // if encoding fails, the client reports the mirror as at risk
 	return encoded
@@ -157,8 +158,10 @@ func (s *Server) describeMirror(
 	for i, p := range parts {
 		if len(out) == 0 || out[len(out)-1].TopicName != p.Topic {
 			t := wire.NewDescribeClusterMirrorsResponseTopicPartitions()
-			t.TopicName, t.StartOffsets = p.Topic, s.image().Topic(p.Topic).StartOffsets()
-			t.Abandoned, t.Rewound = s.image().Topic(p.Topic).IsAbandoned(), s.image().Topic(p.Topic).IsRewound()
+			t.TopicName = p.Topic
+			t.StartOffsets = s.image().Topic(p.Topic).StartOffsets()
+			t.Abandoned = s.image().Topic(p.Topic).IsAbandoned()
+			t.Rewound = s.image().Topic(p.Topic).IsRewound()
 			n := sort.Search(len(parts)-i, func(j int) bool { return parts[i+j].Topic != p.Topic })
 			t.Partitions = make([]wire.DescribeClusterMirrorsResponsePartitionDetail, 0, n)
 			out = append(out, t)
@@ -175,12 +178,16 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.SourceOffset = p.SourceOffset
 	d.DestinationOffset = p.DestinationOffset
 	d.Lag = p.Lag
-	d.State, d.LastMirrorEpoch = p.State.State.String(), p.State.LastMirrorEpoch
+	d.State = p.State.State.String()
+	d.LastMirrorEpoch = p.State.LastMirrorEpoch
 	d.LeaderEpoch = p.LeaderEpoch
 	d.OpenTransactions = p.OpenTransactions
-	d.LogEnd, d.SeenSourceOffset, d.SeenSourceAgeMs = p.LogEnd, p.SeenSourceOffset, millisOrUnknown(p.SeenSourceAge)
-	d.Protection, d.ProtectionReason, d.RpoMs = string(p.Protection.Level), p.Protection.Reason,
-		millisOrUnknown(p.Protection.RPO)
+	d.LogEnd = p.LogEnd
+	d.SeenSourceOffset = p.SeenSourceOffset
+	d.SeenSourceAgeMs = millisOrUnknown(p.SeenSourceAge)
+	d.Protection = string(p.Protection.Level)
+	d.ProtectionReason = p.Protection.Reason
+	d.RpoMs = millisOrUnknown(p.Protection.RPO)
 	d.SeenLag = p.SeenLag
 	d.Stale = p.Stale
 	d.Stalled = p.Stalled

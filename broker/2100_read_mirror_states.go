@@ -35,7 +35,9 @@ func (s *Server) handleReadMirrorStates(ctx context.Context, r *request) reply {
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewReadMirrorStatesResponsePartitionStateData()
-			rp.PartitionIndex, rp.State, rp.ErrorCode = p.PartitionIndex, int8(messages.StateUnknown), r.errorCode(err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.State = int8(messages.StateUnknown)
+			rp.ErrorCode = r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

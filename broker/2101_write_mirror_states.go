@@ -36,7 +36,8 @@ func (s *Server) handleWriteMirrorStates(ctx context.Context, r *request) reply 
 		rt.Name = t.Name
 		for _, p := range t.Partitions {
 			rp := wire.NewWriteMirrorStatesResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.errorCode(err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.ErrorCode = r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

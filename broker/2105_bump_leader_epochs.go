@@ -51,7 +51,8 @@ func (s *Server) handleBumpLeaderEpochs(ctx context.Context, r *request) reply {
 		}
 		for _, p := range t.Partitions {
 			rp := wire.NewBumpLeaderEpochsResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, r.errorCode(items[0].Err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.ErrorCode = r.errorCode(items[0].Err)
 			items = items[1:]
 			rt.Partitions = append(rt.Partitions, rp)
 		}

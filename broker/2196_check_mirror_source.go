@@ -61,8 +61,8 @@ func (s *Server) checkSource(
 		return nil, r.denied(op, KindClusterMirror, req.MirrorName)
 	}
 	// A full check of an existing mirror reveals its topic names, also to the supplied address.
-	if op == OpCreate && !req.ConnectionOnly && s.image().Mirror(req.MirrorName) != nil &&
-		!s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
+	revealsTopics := op == OpCreate && !req.ConnectionOnly && s.image().Mirror(req.MirrorName) != nil
+	if revealsTopics && !s.allowed(r, OpDescribe, KindClusterMirror, req.MirrorName) {
 		return nil, r.denied(OpDescribe, KindClusterMirror, req.MirrorName)
 	}
 	if err := messages.CheckMirrorName(req.MirrorName); err != nil {

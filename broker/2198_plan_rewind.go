@@ -83,8 +83,8 @@ func (s *Server) hideFromPlan(r *request, plan *messages.RewindPlan) {
 	plan.Groups = slices.DeleteFunc(plan.Groups, func(g messages.RewindGroup) bool { return isHiddenGroup(g.Name) })
 	for _, notes := range [][]messages.RewindNote{plan.Refusals, plan.Warnings} {
 		for i, n := range notes {
-			notes[i].Topics, notes[i].Groups = slices.DeleteFunc(n.Topics, isHiddenTopic),
-				slices.DeleteFunc(n.Groups, isHiddenGroup)
+			notes[i].Topics = slices.DeleteFunc(n.Topics, isHiddenTopic)
+			notes[i].Groups = slices.DeleteFunc(n.Groups, isHiddenGroup)
 		}
 	}
 	for i, t := range plan.Topics {

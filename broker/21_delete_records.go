@@ -37,7 +37,8 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 			rp := kmsg.NewDeleteRecordsResponseTopicPartition()
 			rp.Partition = p.Partition
 			low, err := s.deleteRecords(ctx, r, t.Topic, p.Partition, p.Offset)
-			rp.LowWatermark, rp.ErrorCode = low, r.errorCode(err)
+			rp.LowWatermark = low
+			rp.ErrorCode = r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		slices.Reverse(rt.Partitions)

@@ -29,7 +29,9 @@ func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply
 			rp := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 			rp.Partition = p.Partition
 			epoch, end, err := s.epochEndOffset(r, t.Topic, p)
-			rp.LeaderEpoch, rp.EndOffset, rp.ErrorCode = epoch, end, r.errorCode(err)
+			rp.LeaderEpoch = epoch
+			rp.EndOffset = end
+			rp.ErrorCode = r.errorCode(err)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

@@ -112,7 +112,8 @@ func (s *Server) addPartitionsToTxn(ctx context.Context, r *request, add txns.Ad
 	img := s.image()
 	bad := false
 	for i, p := range add.Partitions {
-		if codes[i] = r.errorCode(s.checkTxnPartition(r, img, p, client)); codes[i] != 0 {
+		codes[i] = r.errorCode(s.checkTxnPartition(r, img, p, client))
+		if codes[i] != 0 {
 			bad = true
 		}
 	}

@@ -78,7 +78,8 @@ func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 				rejected = fmt.Errorf("%w: %w", messages.ErrIllegalGeneration, rejected)
 			}
 			rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = p.Partition, txnErrorCode(r, rejected, 0, txnCommitAbortable)
+			rp.Partition = p.Partition
+			rp.ErrorCode = txnErrorCode(r, rejected, 0, txnCommitAbortable)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

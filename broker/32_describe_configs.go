@@ -50,7 +50,8 @@ func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 			rr.ErrorCode, rr.ErrorMessage = r.errorCode(err), errorText(err)
 		} else {
 			// Kafka sends an empty message on success.
-			rr.Configs, rr.ErrorMessage = d.describe(req, res.ConfigNames), new(string)
+			rr.Configs = d.describe(req, res.ConfigNames)
+			rr.ErrorMessage = new(string)
 		}
 		if messages.ResourceType(res.ResourceType) == messages.ResourceGroup {
 			tagCopiedConfigs(img, routes, &rr)
@@ -209,15 +210,19 @@ func (r resourceConfigs) describe(
 			continue
 		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
-		c.Name, c.Value, c.Source = name, redactIfSensitive(def, all[0].Value), kmsg.ConfigSource(all[0].Source)
-		c.ReadOnly, c.IsDefault, c.IsSensitive = def.ReadOnly(), unset, def.Sensitive()
+		c.Name = name
+		c.Value = redactIfSensitive(def, all[0].Value)
+		c.Source = kmsg.ConfigSource(all[0].Source)
+		c.ReadOnly = def.ReadOnly()
+		c.IsDefault = unset
+		c.IsSensitive = def.Sensitive()
 		c.ConfigType = kmsg.ConfigType(def.Type)
 		if req.IncludeSynonyms {
 			for _, syn := range all {
 				// As in Kafka, a default value is listed as a synonym only if it comes from a
 				// broker config.
-				if syn.Written != nil && ((!r.noBrokerDefaults && len(r.node) == 0) || len(def.Synonyms) > 0 ||
-					syn.Source != config.SourceDefault) {
+				listsDefault := (!r.noBrokerDefaults && len(r.node) == 0) || len(def.Synonyms) > 0
+				if syn.Written != nil && (listsDefault || syn.Source != config.SourceDefault) {
 					c.ConfigSynonyms = append(c.ConfigSynonyms, kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{
 						Name:   syn.Name,
 						Value:  redactIfSensitive(def, syn.Written),

@@ -63,7 +63,8 @@ func (s *Server) alterConfigs(ctx context.Context, r *request, cmd messages.Alte
 		times[resource{c.Type, c.Name}]++
 	}
 	all := cmd.Resources
-	cmd.Resources, cmd.Unprivileged = nil, s.unprivileged(r)
+	cmd.Resources = nil
+	cmd.Unprivileged = s.unprivileged(r)
 	for i, c := range all {
 		if times[resource{c.Type, c.Name}] > 1 {
 			items[i].Err = fmt.Errorf("%w: resource %q is named more than once", messages.ErrInvalidRequest, c.Name)

@@ -73,8 +73,9 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 		for _, p := range t.Partitions {
 			err := e.items[n].Err
 			rp := kmsg.NewElectLeadersResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p, r.errorCode(err), cmp.Or(errorText(err),
-				nilIfEmpty(e.losses[n]))
+			rp.Partition = p
+			rp.ErrorCode = r.errorCode(err)
+			rp.ErrorMessage = cmp.Or(errorText(err), nilIfEmpty(e.losses[n]))
 			n++
 			if !all || rp.ErrorCode != kerr.ElectionNotNeeded.Code {
 				rt.Partitions = append(rt.Partitions, rp)

@@ -71,8 +71,9 @@ func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
 			rp := kmsg.NewAlterPartitionAssignmentsResponseTopicPartition()
-			rp.Partition, rp.ErrorCode, rp.ErrorMessage = p.Partition, r.errorCode(items[n].Err),
-				errorText(items[n].Err)
+			rp.Partition = p.Partition
+			rp.ErrorCode = r.errorCode(items[n].Err)
+			rp.ErrorMessage = errorText(items[n].Err)
 			n++
 			rt.Partitions = append(rt.Partitions, rp)
 		}

@@ -35,9 +35,10 @@ func (s *Server) handleListPartitionReassignments(_ context.Context, r *request)
 			}
 			rp := kmsg.NewListPartitionReassignmentsResponseTopicPartition()
 			removing := messages.NodesExcept(p.Holders(), p.Target)
-			rp.Partition, rp.Replicas = int32(n), nodeIDs(slices.Concat(p.Target, removing))
-			rp.AddingReplicas, rp.RemovingReplicas = nodeIDs(messages.NodesExcept(p.Adding, removing)),
-				nodeIDs(removing)
+			rp.Partition = int32(n)
+			rp.Replicas = nodeIDs(slices.Concat(p.Target, removing))
+			rp.AddingReplicas = nodeIDs(messages.NodesExcept(p.Adding, removing))
+			rp.RemovingReplicas = nodeIDs(removing)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		if len(rt.Partitions) > 0 {

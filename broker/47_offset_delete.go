@@ -50,7 +50,8 @@ func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 				next++
 			}
 			rp := kmsg.NewOffsetDeleteResponseTopicPartition()
-			rp.Partition, rp.ErrorCode = n.Partition, r.errorCode(rejected)
+			rp.Partition = n.Partition
+			rp.ErrorCode = r.errorCode(rejected)
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

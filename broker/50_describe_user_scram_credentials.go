@@ -43,7 +43,8 @@ func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *reques
 	if len(req.Users) > 0 {
 		names = nil
 		for _, u := range req.Users {
-			if requested[u.Name]++; requested[u.Name] == 1 {
+			requested[u.Name]++
+			if requested[u.Name] == 1 {
 				names = append(names, u.Name)
 			}
 		}

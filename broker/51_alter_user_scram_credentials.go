@@ -86,6 +86,7 @@ func deriveScramCredential(m messages.ScramMechanism, salted, salt []byte, itera
 	}
 	stored := h()
 	_, _ = stored.Write(mac("Client Key"))
-	out.StoredKey, out.ServerKey = stored.Sum(nil), mac("Server Key")
+	out.StoredKey = stored.Sum(nil)
+	out.ServerKey = mac("Server Key")
 	return out
 }

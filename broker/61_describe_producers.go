@@ -32,7 +32,9 @@ func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 			rp := kmsg.NewDescribeProducersResponseTopicPartition()
 			rp.Partition = p
 			producers, err := s.activeProducers(r, img.Topic(t.Topic), t.Topic, p)
-			rp.ErrorCode, rp.ErrorMessage, rp.ActiveProducers = r.errorCode(err), errorText(err), producers
+			rp.ErrorCode = r.errorCode(err)
+			rp.ErrorMessage = errorText(err)
+			rp.ActiveProducers = producers
 			rt.Partitions = append(rt.Partitions, rp)
 		}
 		resp.Topics = append(resp.Topics, rt)

@@ -55,7 +55,9 @@ func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 		case !long, !matches(l.ID), !s.allowed(r, OpDescribe, KindTxn, l.ID):
 		default:
 			t := kmsg.NewListTransactionsResponseTransactionState()
-			t.TransactionalID, t.ProducerID, t.TransactionState = l.ID, l.ProducerID, l.Status.String()
+			t.TransactionalID = l.ID
+			t.ProducerID = l.ProducerID
+			t.TransactionState = l.Status.String()
 			resp.TransactionStates = append(resp.TransactionStates, t)
 		}
 	}

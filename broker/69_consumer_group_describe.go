@@ -63,14 +63,16 @@ func (s *Server) describedMembers(
 	var out []kmsg.ConsumerGroupDescribeResponseGroupMember
 	for _, m := range members {
 		gm := kmsg.NewConsumerGroupDescribeResponseGroupMember()
-		gm.MemberID, gm.InstanceID, gm.RackID, gm.MemberEpoch = m.Member, nilIfEmpty(m.Instance),
-			nilIfEmpty(m.Rack), m.Epoch
+		gm.MemberID = m.Member
+		gm.InstanceID = nilIfEmpty(m.Instance)
+		gm.RackID = nilIfEmpty(m.Rack)
+		gm.MemberEpoch = m.Epoch
 		gm.ClientID = m.ClientID
 		gm.ClientHost = m.ClientHost
 		gm.SubscribedTopics = m.Topics
 		gm.SubscribedTopicRegex = &m.Regex
-		gm.Assignment, gm.TargetAssignment = assignmentWithTopicNames(img, m.Assigned),
-			assignmentWithTopicNames(img, m.Target)
+		gm.Assignment = assignmentWithTopicNames(img, m.Assigned)
+		gm.TargetAssignment = assignmentWithTopicNames(img, m.Target)
 		gm.MemberType = memberConsumer
 		if m.Classic != nil {
 			gm.MemberType = memberClassic

@@ -22,14 +22,12 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 	resp := kmsg.NewPtrDescribeTopicPartitionsResponse()
 	resp.Version = req.Version
 	left := min(describePartitionsMax, max(int(req.ResponsePartitionLimit), 1))
-	if c := req.Cursor; c != nil && (c.Partition < 0 ||
-		(len(req.Topics) > 0 && !slices.ContainsFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
-			return t.Topic == c.Topic
-		}))) {
+	if c := req.Cursor; c != nil && !isValidCursor(c, req.Topics) {
 		for _, t := range req.Topics {
 			rt := kmsg.NewDescribeTopicPartitionsResponseTopic()
-			rt.Topic, rt.AuthorizedOperations, rt.ErrorCode = &t.Topic, noOperations,
-				r.errorCode(messages.ErrInvalidRequest)
+			rt.Topic = &t.Topic
+			rt.AuthorizedOperations = noOperations
+			rt.ErrorCode = r.errorCode(messages.ErrInvalidRequest)
 			resp.Topics = append(resp.Topics, rt)
 		}
 		return respond(resp)
@@ -53,6 +51,14 @@ func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) re
 		}
 	}
 	return respond(resp)
+}
+
+// isValidCursor reports whether a cursor names a partition of a requested topic. No topics means all of them.
+func isValidCursor(
+	c *kmsg.DescribeTopicPartitionsRequestCursor, topics []kmsg.DescribeTopicPartitionsRequestTopic,
+) bool {
+	isCursorTopic := func(t kmsg.DescribeTopicPartitionsRequestTopic) bool { return t.Topic == c.Topic }
+	return c.Partition >= 0 && (len(topics) == 0 || slices.ContainsFunc(topics, isCursorTopic))
 }
 
 // namesToDescribe returns the sorted topic names from the cursor onward, and the partition at
@@ -114,10 +120,12 @@ func (s *Server) describeTopic(
 		dp := kmsg.NewDescribeTopicPartitionsResponseTopicPartition()
 		dp.Partition = int32(n)
 		dp.LeaderEpoch = p.LeaderEpoch
-		dp.Replicas, dp.ISR = nodeIDs(p.Replicas), inSync(p, t.Key(int32(n)))
+		dp.Replicas = nodeIDs(p.Replicas)
+		dp.ISR = inSync(p, t.Key(int32(n)))
 		// Send empty lists, because the Java admin client fails if these fields are null.
-		dp.EligibleLeaderReplicas, dp.LastKnownELR, dp.OfflineReplicas = []int32{}, []int32{},
-			s.offlineReplicas(p.Replicas)
+		dp.EligibleLeaderReplicas = []int32{}
+		dp.LastKnownELR = []int32{}
+		dp.OfflineReplicas = s.offlineReplicas(p.Replicas)
 		dp.LeaderID = int32(s.advertisedLeader(img, p, r.listener))
 		if dp.LeaderID == int32(messages.NoNode) || s.hasNoCompleteReplica(t, n, dp.ISR) {
 			dp.LeaderID = int32(messages.NoNode)

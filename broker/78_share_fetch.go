@@ -46,7 +46,8 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	resp.AcquisitionLockTimeoutMillis = int32(q.settings.LockDuration.Milliseconds())
 	nodes := map[messages.NodeID]hintNode{}
 	for _, t := range q.targets {
-		if req.ShareSessionEpoch != share.EpochOpen && len(t.acks) == 0 && t.err == nil && t.Records == 0 {
+		hasResult := len(t.acks) != 0 || t.err != nil || t.Records != 0
+		if req.ShareSessionEpoch != share.EpochOpen && !hasResult {
 			continue
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{

@@ -32,7 +32,9 @@ func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request
 		topics, err := s.describeShareGroupOffsets(ctx, r, img, &req.Groups[i])
 		g.Topics = topics
 		if err != nil {
-			g.Topics, g.ErrorCode, g.ErrorMessage = nil, r.errorCode(err), errorText(err)
+			g.Topics = nil
+			g.ErrorCode = r.errorCode(err)
+			g.ErrorMessage = errorText(err)
 		}
 		resp.Groups = append(resp.Groups, g)
 	}

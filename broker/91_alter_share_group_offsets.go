@@ -48,7 +48,9 @@ func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) r
 		err = s.deps.Shares.Alter(ctx, req.GroupID, set)
 	}
 	if err != nil {
-		resp.Topics, resp.ErrorCode, resp.ErrorMessage = nil, r.errorCode(err), errorText(err)
+		resp.Topics = nil
+		resp.ErrorCode = r.errorCode(err)
+		resp.ErrorMessage = errorText(err)
 	}
 	return respond(resp)
 }

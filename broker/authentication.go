@@ -258,6 +258,7 @@ func (s *saslSession) lifetime() time.Duration {
 // expired reports whether a request with the given API key must be rejected because the session has
 // expired. SASL requests remain allowed, so that the client can re-authenticate.
 func (s *saslSession) expired(key int16, now time.Time) bool {
-	return s != nil && s.user != "" && !s.expires.IsZero() && now.After(s.expires) && key != keySASLHandshake &&
-		key != keySASLAuthenticate
+	canExpire := s != nil && s.user != "" && !s.expires.IsZero()
+	isSASL := key == keySASLHandshake || key == keySASLAuthenticate
+	return canExpire && now.After(s.expires) && !isSASL
 }

@@ -197,9 +197,9 @@ type fetchPlan struct {
 // planFetch opens, updates or closes the request's session. An error fails the whole request.
 func (c *sessionCache) planFetch(req *kmsg.FetchRequest, owner string) (fetchPlan, error) {
 	useIDs := req.Version >= fetchTopicIDs
-	if slices.ContainsFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool {
-		return len(t.Topic) > sessionTopicBytesMax
-	}) && req.SessionEpoch != sessionEpochFinal && req.Version >= fetchSessions {
+	hasLongName := func(t kmsg.FetchRequestTopic) bool { return len(t.Topic) > sessionTopicBytesMax }
+	if slices.ContainsFunc(req.Topics, hasLongName) && req.SessionEpoch != sessionEpochFinal &&
+		req.Version >= fetchSessions {
 		if req.SessionEpoch != sessionEpochInitial {
 			return fetchPlan{}, kafkaError(kerr.FetchSessionIDNotFound, "") // the client falls back to a full fetch
 		}
@@ -323,8 +323,9 @@ func (p *fetchPlan) selectResponsePartitions() []*fetchTarget {
 			continue
 		}
 		sp := e.Value.(*sessionPartition)
-		must := !p.incremental || t.chunk.Len > 0 || t.code != 0 || t.diverging != nil || t.preferred != nil ||
-			t.hw != sp.sentHW || t.logStart != sp.sentStart
+		clientMustAct := t.code != 0 || t.diverging != nil || t.preferred != nil
+		offsetsChanged := t.hw != sp.sentHW || t.logStart != sp.sentStart
+		must := !p.incremental || t.chunk.Len > 0 || clientMustAct || offsetsChanged
 		if !must {
 			continue
 		}

@@ -114,9 +114,10 @@ func (c *conn) askHostAboutTopics(ctx context.Context, topics []kmsg.ListOffsets
 	if c.askHost(ctx, req, resp) {
 		for _, t := range resp.Topics {
 			results[t.Topic] = nil
-			if slices.ContainsFunc(t.Partitions, func(p kmsg.ListOffsetsResponseTopicPartition) bool {
+			isDenied := func(p kmsg.ListOffsetsResponseTopicPartition) bool {
 				return p.ErrorCode == kerr.TopicAuthorizationFailed.Code
-			}) {
+			}
+			if slices.ContainsFunc(t.Partitions, isDenied) {
 				results[t.Topic] = messages.ErrTopicNotAuthorized
 			}
 		}
@@ -160,10 +161,11 @@ func (c *conn) askHost(ctx context.Context, req kmsg.Request, resp kmsg.Response
 // connectToHost reports whether the client has a connection to the host, and opens one if it can.
 func (c *conn) connectToHost(ctx context.Context) bool {
 	h := &c.toHost
+	lacksToken := c.session != nil && h.token == nil
 	switch {
 	case h.Conn != nil:
 		return true
-	case h.failed || c.listener.Protocol == ProtocolSSL || (c.session != nil && h.token == nil):
+	case h.failed || c.listener.Protocol == ProtocolSSL || lacksToken:
 		return false
 	}
 	err := c.dialHost(ctx)

@@ -220,7 +220,8 @@ func (b *memoryBudget) release(c *conn, taken int64) {
 		return
 	}
 	b.mu.Lock()
-	if b.holders[c] -= taken; b.holders[c] == 0 {
+	b.holders[c] -= taken
+	if b.holders[c] == 0 {
 		delete(b.holders, c)
 	}
 	b.mu.Unlock()

@@ -41,7 +41,8 @@ type call struct {
 func (c *conn) frames(yield func(frame) bool) {
 	for {
 		var f frame
-		if next, ok := c.pipeline.next, true; next != nil {
+		var ok bool
+		if next := c.pipeline.next; next != nil {
 			f = *next
 			c.pipeline.next = nil
 		} else if f, ok = <-c.queue; !ok {

@@ -239,6 +239,7 @@ func (p produceRules) checkRecords(b []byte, h batch.Header, limit int, total *a
 
 // checkRecord validates the record at an index of a batch with the base offset 0.
 func (p produceRules) checkRecord(rec *batch.Record, codec batch.Codec, index int32) error {
+	isOutOfRange := p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after
 	switch {
 	case rec.Offset != int64(index):
 		return kafkaError(kerr.InvalidRecord, fmt.Sprintf("record %d has offset delta %d", index, rec.Offset))
@@ -247,7 +248,7 @@ func (p produceRules) checkRecord(rec *batch.Record, codec batch.Codec, index in
 			index, p.recordBytesMax))
 	case p.compacted && rec.Key == nil:
 		return kafkaError(kerr.InvalidRecord, "compacted topic cannot accept a record without key")
-	case !p.logAppendTime && (p.now-rec.Timestamp > p.before || rec.Timestamp-p.now > p.after) && rec.Timestamp != -1:
+	case !p.logAppendTime && isOutOfRange && rec.Timestamp != -1:
 		return kafkaError(kerr.InvalidTimestamp,
 			fmt.Sprintf("timestamp %d of record %d is outside the allowed range around %d",
 				rec.Timestamp, index, p.now))

@@ -70,9 +70,10 @@ func New(cfg Config, deps Deps, clk clock.Clock, log *zap.Logger) (*Server, erro
 	if unguarded {
 		deps.Authorizer = AllowAll{}
 	}
-	if deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil ||
+	isIncomplete := deps.Partitions == nil || deps.Images == nil || deps.Controller == nil || deps.Mirrors == nil ||
 		deps.Planner == nil || deps.Targets == nil || deps.History == nil || deps.Quarantine == nil ||
-		deps.Bus == nil || deps.Groups == nil || deps.Shares == nil {
+		deps.Bus == nil || deps.Groups == nil || deps.Shares == nil
+	if isIncomplete {
 		return nil, fmt.Errorf("build broker: %w", errMissingDependency)
 	}
 	s := newServer(cfg, deps, clk, log)
@@ -270,7 +271,8 @@ func (s *Server) removeConn(c *conn) {
 	defer s.mu.Unlock()
 	s.exemptFromEvictionLocked(c)
 	delete(s.conns, c)
-	if s.perIP[c.host]--; s.perIP[c.host] <= 0 {
+	s.perIP[c.host]--
+	if s.perIP[c.host] <= 0 {
 		delete(s.perIP, c.host)
 	}
 }

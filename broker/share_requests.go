@@ -69,7 +69,9 @@ func (q *shareRequest) target(ref share.Ref) *shareTarget {
 func (q *shareRequest) begin(
 	ctx context.Context, group, member *string, session share.Request,
 ) (fetch []share.Ref, err error) {
-	session.Group, session.Member, session.Connection = stringOrEmpty(group), stringOrEmpty(member), q.r.conn.id
+	session.Group = stringOrEmpty(group)
+	session.Member = stringOrEmpty(member)
+	session.Connection = q.r.conn.id
 	switch {
 	case group == nil:
 		return nil, fmt.Errorf("%w: GroupId can't be null", messages.ErrInvalidRequest)
@@ -145,13 +147,15 @@ func shareError(err error) error {
 func checkAcks(acks []share.Ack, renew bool) error {
 	next := int64(0)
 	for _, a := range acks {
-		if a.First < next || a.Last < a.First || a.Last == math.MaxInt64 ||
-			(len(a.Types) != 1 && int64(len(a.Types))-1 != a.Last-a.First) {
+		ascends := a.First >= next && a.Last >= a.First && a.Last != math.MaxInt64
+		typesFit := len(a.Types) == 1 || int64(len(a.Types))-1 == a.Last-a.First
+		if !ascends || !typesFit {
 			return fmt.Errorf("%w: acknowledgement batches must ascend, and have one type or one for each offset",
 				messages.ErrInvalidRequest)
 		}
 		for _, t := range a.Types {
-			if t < share.AckGap || t > share.AckRenew || (t == share.AckRenew && !renew) {
+			isKnown := t >= share.AckGap && t <= share.AckRenew
+			if !isKnown || (t == share.AckRenew && !renew) {
 				return fmt.Errorf("%w: acknowledgement type %d", messages.ErrInvalidRequest, t)
 			}
 		}

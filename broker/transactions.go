@@ -65,7 +65,7 @@ func txnErrorCode(r *request, err error, fencedSince, abortableSince int16) int1
 // caller must replace with an error that producers retry. CONCURRENT_TRANSACTIONS is excluded for
 // KIP-890 clients, because they retry it by themselves.
 func isTransientTxnError(err error, v txns.Version) bool {
-	return errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
-		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut) ||
-		(errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps())
+	isUnavailable := errors.Is(err, messages.ErrNotCoordinator) || errors.Is(err, messages.ErrCoordinatorLoading) ||
+		errors.Is(err, messages.ErrCoordinatorNotAvailable) || errors.Is(err, messages.ErrTimedOut)
+	return isUnavailable || (errors.Is(err, messages.ErrConcurrentTransactions) && !v.Bumps())
 }

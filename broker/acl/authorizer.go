@@ -188,7 +188,9 @@ func (i *typeIndex) grantsAny(requester messages.Requester, op messages.ACLOpera
 // Implied operations do not count.
 func (*typeIndex) hasRule(entries []entry, requester messages.Requester, op messages.ACLOperation, deny bool) bool {
 	for i := range entries {
-		if e := &entries[i]; e.deny == deny && (e.op == op || e.op == messages.ACLAll) && e.appliesTo(requester) {
+		e := &entries[i]
+		coversOperation := e.op == op || e.op == messages.ACLAll
+		if e.deny == deny && coversOperation && e.appliesTo(requester) {
 			return true
 		}
 	}

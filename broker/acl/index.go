@@ -76,7 +76,8 @@ func scopeFor(image *metadata.Image, kind messages.ACLResourceType, name string)
 func (s scope) includes(e *entry, principal string) bool {
 	return s.image == nil || len(e.mirrors) == 0 || slices.ContainsFunc(e.mirrors, func(mirror string) bool {
 		source := s.image.SourceOf(mirror)
-		return (s.source == "" || s.source == source) && (e.deny || !s.image.IsForeignUser(principal, source))
+		sourceHasTopic := s.source == "" || s.source == source
+		return sourceHasTopic && (e.deny || !s.image.IsForeignUser(principal, source))
 	})
 }
 
@@ -123,7 +124,8 @@ func newIndex(acls []metadata.StoredACL) *index {
 // builtFrom reports whether the index was built from acls. Images are immutable, so comparing slice
 // identity is enough.
 func (i *index) builtFrom(acls []metadata.StoredACL) bool {
-	return i != nil && len(i.source) == len(acls) && (len(acls) == 0 || &i.source[0] == &acls[0])
+	sameLength := i != nil && len(i.source) == len(acls)
+	return sameLength && (len(acls) == 0 || &i.source[0] == &acls[0])
 }
 
 // verdict records whether any ACL exists for a resource (found), and whether one of those ACLs

@@ -62,7 +62,8 @@ func (h Host) ListenAsGuest(
 			kraft.GuestPrincipals)
 	}
 	security := h.Security
-	security.Static, security.Log = guestConfigs(h.Static, guest, settings), h.Log.Named("guest")
+	security.Static = guestConfigs(h.Static, guest, settings)
+	security.Log = h.Log.Named("guest")
 	if err := security.admitBrokers(guest.Mechanism, settings.Security[config.SASLJAAS]); err != nil {
 		return Guest{}, fmt.Errorf("%s%s: %w", kraft.GuestPrefix, config.SASLJAAS, err)
 	}

@@ -51,7 +51,8 @@ func NewKeySet(address string, refresh time.Duration, now func() time.Time, log 
 	if err != nil {
 		return nil, fmt.Errorf("invalid URL %q: %w", address, err)
 	}
-	if !isSecureURL(u) && (u.Scheme != "file" || u.Host != "" || u.Path == "") {
+	isLocalFile := u.Scheme == "file" && u.Host == "" && u.Path != ""
+	if !isSecureURL(u) && !isLocalFile {
 		return nil, fmt.Errorf("%q is neither file:///path nor https://host/path", address)
 	}
 	client := &http.Client{Timeout: keySetTimeout, CheckRedirect: func(to *http.Request, via []*http.Request) error {
@@ -84,7 +85,9 @@ func (k *KeySet) CheckFile() error {
 func isSecureURL(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
 	local := u.Hostname() == "localhost" || (ip != nil && ip.IsLoopback())
-	return (u.Scheme == "https" && u.Host != "") || (u.Scheme == "http" && local)
+	isHTTPS := u.Scheme == "https" && u.Host != ""
+	isLocalHTTP := u.Scheme == "http" && local
+	return isHTTPS || isLocalHTTP
 }
 
 // findKeys returns the keys with the given ID, or all keys if id is empty. It first reloads the key
@@ -95,6 +98,8 @@ func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, er
 	defer k.mu.Unlock()
 	missing := k.lastSuccess.IsZero() || (id != "" && len(k.set.Key(id)) == 0)
 	now := k.now()
+	needsLoad := missing || now.Sub(k.lastSuccess) >= k.refresh
+	mayRetry := k.lastAttempt.IsZero() || now.Sub(k.lastAttempt) >= keySetRetry
 	switch {
 	case k.loading != nil && missing:
 		done := k.loading
@@ -104,8 +109,7 @@ func (k *KeySet) findKeys(ctx context.Context, id string) ([]jose.JSONWebKey, er
 		case <-ctx.Done():
 		}
 		k.mu.Lock()
-	case k.loading == nil && (missing || now.Sub(k.lastSuccess) >= k.refresh) &&
-		(k.lastAttempt.IsZero() || now.Sub(k.lastAttempt) >= keySetRetry):
+	case k.loading == nil && needsLoad && mayRetry:
 		k.loadLocked(ctx)
 	}
 	if k.lastSuccess.IsZero() {

@@ -88,7 +88,8 @@ func (e *oauthExchange) Identity() Identity { return e.who }
 func parseBearerMessage(message []byte) (authzID, token string, ok bool) {
 	header, rest, ok := bytes.Cut(message, []byte{1})
 	parts := strings.Split(string(header), ",")
-	if !ok || len(parts) != 3 || parts[0] != "n" || parts[2] != "" || !bytes.HasSuffix(rest, []byte{1, 1}) {
+	hasValidHeader := ok && len(parts) == 3 && parts[0] == "n" && parts[2] == ""
+	if !hasValidHeader || !bytes.HasSuffix(rest, []byte{1, 1}) {
 		return "", "", false
 	}
 	if parts[1] != "" && !strings.HasPrefix(parts[1], "a=") {
@@ -129,9 +130,9 @@ func (m *oauthMechanism) validateToken(ctx context.Context, token string) (Ident
 		return Identity{}, err
 	}
 	for _, key := range keys {
-		if (key.Use == "" || key.Use == "sig") && key.IsPublic() &&
-			(key.Algorithm == "" || key.Algorithm == parsed.Headers[0].Algorithm) &&
-			parsed.Claims(key.Key, &claims, &all) == nil {
+		isSigningKey := (key.Use == "" || key.Use == "sig") && key.IsPublic()
+		fitsAlgorithm := key.Algorithm == "" || key.Algorithm == parsed.Headers[0].Algorithm
+		if isSigningKey && fitsAlgorithm && parsed.Claims(key.Key, &claims, &all) == nil {
 			verified = true
 			break
 		}

@@ -203,7 +203,8 @@ func (m *Manager) release(ctx context.Context, s *Session) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, p := range s.used {
-		if p.users--; p.users == 0 {
+		p.users--
+		if p.users == 0 {
 			delete(m.partitions, p.key)
 		}
 	}

@@ -379,7 +379,8 @@ func (p *Partition) acquireFromLocked(d *Delivery, a Access, limits Limits, offs
 				keepFrom = position
 			}
 			d.Acquired = w.acquire(d.Acquired, first, last, lock, a.Settings.RecordLocksMax)
-			d.Batches, d.Records = reader.buffer[keepFrom:position+h.Size()], countOffsets(d.Acquired)
+			d.Batches = reader.buffer[keepFrom : position+h.Size()]
+			d.Records = countOffsets(d.Acquired)
 			if last < h.LastOffset() || overflows || hasFinal {
 				return offset, nil
 			}

@@ -248,7 +248,8 @@ func (w *window) acknowledge(member string, acks []Ack, renewUntil time.Time, de
 			unheld -= min(last, w.spans[i].last) - max(first, w.spans[i].first) + 1
 		}
 		othersHold := i < len(w.spans) && w.spans[i].first <= last
-		if err == nil && unheld > 0 && (t != AckGap || othersHold || last >= w.next) {
+		mustBeHeld := t != AckGap || othersHold || last >= w.next
+		if err == nil && unheld > 0 && mustBeHeld {
 			err = fmt.Errorf("%w: offsets %d to %d", ErrNotAcquired, first, last)
 		}
 	})
