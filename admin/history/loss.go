@@ -46,7 +46,8 @@ func (l *Loss) Add(p messages.Progress) {
 	} else if p.PointAt < 0 {
 		one.Inconsistent = 1
 	}
-	if p.CoveredAt == 0 || p.SeenAt == 0 || p.StoppedAt == 0 || p.RolledBack < 0 {
+	hasTimes := p.CoveredAt != 0 && p.SeenAt != 0 && p.StoppedAt != 0
+	if !hasTimes || p.RolledBack < 0 {
 		one.Unbounded = 1
 	} else {
 		one.CompleteAt = protection.Earliest(p.CoveredAt, one.PointAt)
@@ -65,8 +66,8 @@ func (l *Loss) Merge(other Loss) {
 	l.Inconsistent = l.Inconsistent + other.Inconsistent
 	l.StoppedAt = max(l.StoppedAt, other.StoppedAt)
 	l.WindowMillis = max(l.WindowMillis, other.WindowMillis)
-	l.CompleteAt, l.PointAt = protection.Earliest(l.CompleteAt, other.CompleteAt),
-		protection.Earliest(l.PointAt, other.PointAt)
+	l.CompleteAt = protection.Earliest(l.CompleteAt, other.CompleteAt)
+	l.PointAt = protection.Earliest(l.PointAt, other.PointAt)
 }
 
 // Describe says what was lost, in one or more sentences without a final period. partitions is how many

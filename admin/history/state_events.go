@@ -103,7 +103,8 @@ func (s *stateReplay) reportDamagedRecord(rec batch.Record, mirror string, err e
 		e.Error = err.Error()
 		return []Event{e}
 	case "":
-		if s.unreadable++; s.unreadable == 1 {
+		s.unreadable++
+		if s.unreadable == 1 {
 			s.firstUnreadable = fmt.Errorf("offset %d: %w", rec.Offset, err)
 		}
 	}
@@ -129,12 +130,16 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 		return e
 	}
 	now := s.shard.Get(s.mirror, tp, r.Created)
-	e.Kind, e.From, e.To, e.Attempt = KindTransition, before.State.String(), now.State.String(), now.RetryAttempt
+	e.Kind = KindTransition
+	e.From = before.State.String()
+	e.To = now.State.String()
+	e.Attempt = now.RetryAttempt
 	failedAgain := now.State == messages.StateFailed && now.RetryAttempt > before.RetryAttempt
 	if before.State == now.State && !failedAgain {
 		e.Kind = KindNote
 	} else {
-		s.since[tp], e.Stop = e.Millis, now.StopRecord()
+		s.since[tp] = e.Millis
+		e.Stop = now.StopRecord()
 	}
 	if e.Stop != nil {
 		e.progress = new(now.Progress)
@@ -142,9 +147,10 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 	if now.State == messages.StateFailed || now.Error != before.Error {
 		e.Error = now.Error
 	}
-	if truncated := now.TruncatedRecords > 0 || now.TruncatedFrom != messages.NoOffset; truncated &&
-		(now.TruncatedRecords != before.TruncatedRecords || now.TruncatedFrom != before.TruncatedFrom ||
-			now.TruncatedTo != before.TruncatedTo) {
+	truncated := now.TruncatedRecords > 0 || now.TruncatedFrom != messages.NoOffset
+	truncationChanged := now.TruncatedRecords != before.TruncatedRecords || now.TruncatedFrom != before.TruncatedFrom ||
+		now.TruncatedTo != before.TruncatedTo
+	if truncated && truncationChanged {
 		e.Truncation = &Truncation{
 			Records: now.TruncatedRecords - before.TruncatedRecords, Bytes: now.TruncatedBytes - before.TruncatedBytes,
 			From: now.TruncatedFrom, To: now.TruncatedTo,

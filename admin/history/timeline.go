@@ -73,13 +73,14 @@ func (t *timeline) add(e Event) {
 	if len(t.batch) > 0 && (e.Log != LogMetadata || e.Offset != t.batch[0].Offset) {
 		t.addBatch()
 	}
+	followsStop := t.request != nil && t.request.desired == messages.DesiredStopped &&
+		e.Millis-t.request.end <= relatedMillis
 	switch {
 	case e.Log == LogMetadata:
 		t.batch = append(t.batch, e)
 	case e.Partition >= 0:
 		t.addPartitionEvent(e)
-	case e.Kind == KindPoint && t.request != nil && t.request.desired == messages.DesiredStopped &&
-		e.Millis-t.request.end <= relatedMillis:
+	case e.Kind == KindPoint && followsStop:
 		t.put(t.request, e, true)
 	default:
 		t.put(t.incidentFor(e), e, false)

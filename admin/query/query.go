@@ -128,8 +128,9 @@ func (q *Service) partitionRows(ctx context.Context, args url.Values) (any, erro
 	rows := []Row{}
 	byLeader := map[messages.NodeID]map[messages.TopicPartition]Row{}
 	for _, t := range image.Topics() {
-		if t.Mirror == "" || (args.Get("mirror") != "" && t.Mirror != args.Get("mirror")) ||
-			(args.Get("topic") != "" && t.Name != args.Get("topic")) {
+		isOtherMirror := args.Get("mirror") != "" && t.Mirror != args.Get("mirror")
+		isOtherTopic := args.Get("topic") != "" && t.Name != args.Get("topic")
+		if t.Mirror == "" || isOtherMirror || isOtherTopic {
 			continue
 		}
 		for i, p := range t.Partitions {
@@ -240,18 +241,28 @@ func (r Row) fillPartitionState(s *pb.PartitionState, err error) {
 		r["unreachable"] = true
 		return
 	}
-	r["state"], r["desired"], r["previous"], r["error"] = s.GetState(), s.GetDesired(),
-		s.GetPreviousState(), s.GetLastError()
-	r["attempt"], r["leaderEpoch"], r["sourceLeaderEpoch"] = s.GetRetryAttempt(), s.GetLeaderEpoch(),
-		s.GetSourceLeaderEpoch()
-	r["lme"], r["latestEpoch"], r["logStart"], r["end"] = s.GetLastMirrorEpoch(), s.GetLatestLogEpoch(),
-		s.GetLogStart(), s.GetLogEnd()
-	r["highWatermark"], r["sourceOffset"], r["lag"] = s.GetHighWatermark(), s.GetSourceHighWatermark(), s.GetLag()
-	r["mode"], r["generation"], r["readOnly"] = s.GetMode(), s.GetGeneration(), s.GetReadOnly()
+	r["state"] = s.GetState()
+	r["desired"] = s.GetDesired()
+	r["previous"] = s.GetPreviousState()
+	r["error"] = s.GetLastError()
+	r["attempt"] = s.GetRetryAttempt()
+	r["leaderEpoch"] = s.GetLeaderEpoch()
+	r["sourceLeaderEpoch"] = s.GetSourceLeaderEpoch()
+	r["lme"] = s.GetLastMirrorEpoch()
+	r["latestEpoch"] = s.GetLatestLogEpoch()
+	r["logStart"] = s.GetLogStart()
+	r["end"] = s.GetLogEnd()
+	r["highWatermark"] = s.GetHighWatermark()
+	r["sourceOffset"] = s.GetSourceHighWatermark()
+	r["lag"] = s.GetLag()
+	r["mode"] = s.GetMode()
+	r["generation"] = s.GetGeneration()
+	r["readOnly"] = s.GetReadOnly()
 	r["stalled"] = s.GetStalled()
 	if s.GetLag() < 0 && s.GetLastKnownLag() >= 0 {
-		r["lastKnownSourceOffset"], r["lastKnownLag"], r["lastKnownAgeMs"] = s.GetLastKnownSourceOffset(),
-			s.GetLastKnownLag(), s.GetLastKnownAgeMillis()
+		r["lastKnownSourceOffset"] = s.GetLastKnownSourceOffset()
+		r["lastKnownLag"] = s.GetLastKnownLag()
+		r["lastKnownAgeMs"] = s.GetLastKnownAgeMillis()
 	}
 	if l := s.GetLosses(); l.GetCutRecords() > 0 || l.GetGapTo() > l.GetGapFrom() {
 		r["losses"] = l
@@ -335,12 +346,15 @@ func mirrorRow(
 		if node != coordinator {
 			continue
 		}
-		r["error"], r["reachable"] = s.GetLastRefreshError(), s.GetSourceReachable()
+		r["error"] = s.GetLastRefreshError()
+		r["reachable"] = s.GetSourceReachable()
 		if ms := s.GetLastRefreshMillis(); ms > 0 {
 			r["lastRefresh"] = timefmt.Time(time.UnixMilli(ms))
 		}
 	}
-	r["topics"], r["partitions"], r["failed"] = topics, partitions, states[messages.StateFailed.String()]
+	r["topics"] = topics
+	r["partitions"] = partitions
+	r["failed"] = states[messages.StateFailed.String()]
 	r["stalled"] = stalled
 	if err := unreachable[coordinator]; err != nil {
 		r["error"] = err.Error()
@@ -430,8 +444,10 @@ func (q *Service) nodeRows() []Row {
 			applied[journal.ShardName(s.Shard)] = s.Applied
 			lag += newest[s.Shard] - s.Applied
 		}
-		r["applied"], r["journalLag"], r["behind"], r["heartbeatAge"] = applied, lag,
-			len(replica.DecodeBehind(b.Extension)), timefmt.Duration(max(0, age))
+		r["applied"] = applied
+		r["journalLag"] = lag
+		r["behind"] = len(replica.DecodeBehind(b.Extension))
+		r["heartbeatAge"] = timefmt.Duration(max(0, age))
 		if b.CatchingUp {
 			r["journalLag"] = -1
 		}

@@ -72,7 +72,8 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 		ShareErrors:  sp.Mirroring.Mirrors.SyncErrors(syncrun.ShareGroups),
 		ACLErrors:    sp.Mirroring.Mirrors.SyncErrors(syncrun.ACLs),
 	}
-	s.OffsetSyncAges, s.RewindReaches = sp.Mirroring.Mirrors.OffsetSyncAges(), sp.Mirroring.Rewinds.Reaches()
+	s.OffsetSyncAges = sp.Mirroring.Mirrors.OffsetSyncAges()
+	s.RewindReaches = sp.Mirroring.Rewinds.Reaches()
 	s.Cluster = sp.sampleCluster()
 	sp.sampleTraffic(&s)
 	sp.sampleTxns(ctx, &s)
@@ -80,7 +81,8 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	sp.sampleCertificates(&s)
 	sp.sampleSecrets(&s)
 	s.Quarantine = admin.QuarantineSample{ByReason: sp.Quarantine.Stats(), EarlyRemovals: sp.Replicas.EarlyRemovals()}
-	s.Scrub, s.Cleaner = sp.Logs.ScrubStats(), sp.Cleaner.Counts()
+	s.Scrub = sp.Logs.ScrubStats()
+	s.Cleaner = sp.Cleaner.Counts()
 	if s.Cleaner.LastMillis > 0 {
 		s.SinceCleaner = sp.Clock.Now().Sub(time.UnixMilli(s.Cleaner.LastMillis))
 	}
@@ -153,9 +155,8 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 			if down(p.Leader) {
 				s.Offline++
 			}
-			if slices.ContainsFunc(p.Established(), func(id messages.NodeID) bool {
-				return down(id) || !slices.Contains(p.ISR, id)
-			}) {
+			isOutOfSync := func(id messages.NodeID) bool { return down(id) || !slices.Contains(p.ISR, id) }
+			if slices.ContainsFunc(p.Established(), isOutOfSync) {
 				s.UnderReplicated++
 			}
 		}
@@ -170,12 +171,15 @@ func (sp *Sampler) sampleCluster() admin.ClusterSample {
 
 func (sp *Sampler) sampleTraffic(s *admin.Sample) {
 	fetches := sp.Mirroring.Fetches()
-	s.Version, s.DeadFetchers = sp.Version, fetches.Dead()
+	s.Version = sp.Version
+	s.DeadFetchers = fetches.Dead()
 	if sp.Peers != nil {
 		s.Relayed = sp.Peers.Relayed()
 		s.StagedBytes, s.FallbackBytes = sp.Journal.LargeAppendBytes()
 	}
-	s.Workers, s.MirroredBytesIn, s.Traffic = fetches.Workers(), fetches.Bytes(), sp.Broker.Traffic()
+	s.Workers = fetches.Workers()
+	s.MirroredBytesIn = fetches.Bytes()
+	s.Traffic = sp.Broker.Traffic()
 }
 
 // sampleAuthentication adds authentication counts and certificate expiry times.

@@ -202,7 +202,8 @@ func (c *Console) events(
 				out.FromMillis = e.Millis
 			}
 			out.ToMillis = max(out.ToMillis, e.Millis)
-			if (incident != "" && id != incident) || (f.Search != "" && !f.matches(e.Line())) {
+			isOtherIncident := incident != "" && id != incident
+			if isOtherIncident || (f.Search != "" && !f.matches(e.Line())) {
 				return
 			}
 			times = append(times, e.Millis)

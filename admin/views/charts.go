@@ -100,8 +100,9 @@ func (c *charts) record(now int64, mirrors []mirrorRow, interval time.Duration) 
 			totals.written = m.Failover.Written
 		}
 		if sampled && elapsed > 0 && elapsed <= 3*interval.Milliseconds() {
-			p.FromMillis, p.Throughput, p.Writes = before.timeMillis, int64(rate(before.bytes, totals.bytes, elapsed)),
-				rate(before.written, totals.written, elapsed)
+			p.FromMillis = before.timeMillis
+			p.Throughput = int64(rate(before.bytes, totals.bytes, elapsed))
+			p.Writes = rate(before.written, totals.written, elapsed)
 		}
 		kept := slices.DeleteFunc(points[m.Name], func(p point) bool {
 			return p.TimeMillis >= now || p.TimeMillis < now-chartSpan.Milliseconds()

@@ -208,8 +208,9 @@ func (f filter) matches(name string) bool {
 }
 
 func (f filter) selects(t *metadata.Topic) bool {
-	return t.Mirror != "" && (f.Mirror == "" || f.Mirror == t.Mirror) &&
-		(f.Topic == "" || f.Topic == t.Name) && f.matches(t.Name)
+	matchesMirror := t.Mirror != "" && (f.Mirror == "" || f.Mirror == t.Mirror)
+	matchesTopic := f.Topic == "" || f.Topic == t.Name
+	return matchesMirror && matchesTopic && f.matches(t.Name)
 }
 
 // page is one page of a list.

@@ -88,8 +88,10 @@ func (f *facts) diagram() diagram {
 	if !f.returnsToSource() {
 		onThird = w.movingBack + w.movedBack
 	}
+	returnsToThird := f.back.Runs() && !f.returnsToSource()
+	isOnlyOnThird := onThird > 0 && !targetLives
 	switch {
-	case (f.back.Runs() && !f.returnsToSource()) || (onThird > 0 && !targetLives):
+	case returnsToThird || isOnlyOnThird:
 		d.Outbound, d.Target = f.returnArrow(), f.returnBox(w)
 		w.elsewhere += onTarget
 	case targetLives || onTarget > 0:

@@ -120,7 +120,8 @@ func (p *pager[Row]) trim() {
 		return p.order.compare(p.list.position(p.order, a), p.list.position(p.order, b))
 	})
 	if len(p.out.Rows) >= pageSize {
-		p.out.Rows, p.last = p.out.Rows[:pageSize], new(p.list.position(p.order, p.out.Rows[pageSize-1]))
+		p.out.Rows = p.out.Rows[:pageSize]
+		p.last = new(p.list.position(p.order, p.out.Rows[pageSize-1]))
 	}
 }
 

@@ -131,14 +131,15 @@ func (c *Console) localTallies(r tallyRequest) tallies {
 					return slices.Contains(r.Topics, topic)
 				})
 			}
-			out.get(name).Report, out.get(name).OffsetsAge = reports[t.Mirror],
-				c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
+			out.get(name).Report = reports[t.Mirror]
+			out.get(name).OffsetsAge = c.cfg.Local.TopicOffsetsAge(t.Mirror, name)
 		})
 		return out
 	}
 	for _, m := range s.image.Mirrors() {
 		if report := c.cfg.Local.Report(m.Name); report != nil {
-			out.get(m.Name).Report, out.get(m.Name).OffsetsAge = report, report.OffsetsAge
+			out.get(m.Name).Report = report
+			out.get(m.Name).OffsetsAge = report.OffsetsAge
 		}
 	}
 	return out
@@ -182,8 +183,8 @@ type findingRow struct {
 
 // completeCommands gives the commands in the row's messages the connection and the mirror.
 func (row *mirrorRow) completeCommands(conn protection.Connection) {
-	row.Reason, row.Situation.Sentence = conn.Complete(row.Reason, row.Name),
-		conn.Complete(row.Situation.Sentence, row.Name)
+	row.Reason = conn.Complete(row.Reason, row.Name)
+	row.Situation.Sentence = conn.Complete(row.Situation.Sentence, row.Name)
 	for i, f := range row.Findings {
 		row.Findings[i].Text = conn.Complete(f.Text, row.Name)
 	}

@@ -120,7 +120,8 @@ type partitionRequest struct {
 
 func (s share) fill(row *partitionRow) {
 	p := s.describe(messages.TopicPartition{Topic: row.Topic, Partition: row.Index})
-	row.Partition, row.verdict = p, verdict{
+	row.Partition = p
+	row.verdict = verdict{
 		p.Protection.Level, p.Protection.Reason, p.Protection.Lag, millis(p.Protection.RPO),
 	}
 }

@@ -210,7 +210,8 @@ func (l *Ledger) Repeat(report messages.RemovedRecords) bool {
 		return false
 	}
 	hasSameRange := report.StartOffset == r.StartOffset && report.EndOffset == r.EndOffset
-	isCorrection := hasSameRange && !report.AtLeast && (r.AtLeast || report.Records < r.Records)
+	isBetterCount := !report.AtLeast && (r.AtLeast || report.Records < r.Records)
+	isCorrection := hasSameRange && isBetterCount
 	isMoreComplete := report.EndOffset > r.EndOffset // the other replica was behind
 	if isCorrection || isMoreComplete {
 		r.RemovedRecords = report
