@@ -186,13 +186,14 @@ func (n *Node) openPeers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.peers, err = peer.Open(ctx, peer.Options{
+	options := peer.Options{
 		Bus:         n.bus,
 		Network:     network,
 		RequestsMax: n.cfg.limits.DiskParallelism(),
 		Clock:       n.clock,
 		Logger:      n.log,
-	}); err != nil {
+	}
+	if n.peers, err = peer.Open(ctx, options); err != nil {
 		return err
 	}
 	n.onStop(n.peers.Close)

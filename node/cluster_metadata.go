@@ -122,9 +122,8 @@ func (n *Node) waitMetadataCaughtUp(ctx context.Context) error {
 }
 
 func (n *Node) checkBootstrapData() error {
-	if n.formed.Origin != membership.OriginSingleNode || n.formed.Creator != n.cfg.NodeID ||
-		n.metaReplica.Log().End() > 0 ||
-		n.store.Image().Controller() != messages.NoNode {
+	convertedHere := n.formed.Origin == membership.OriginSingleNode && n.formed.Creator == n.cfg.NodeID
+	if !convertedHere || n.metaReplica.Log().End() > 0 || n.store.Image().Controller() != messages.NoNode {
 		return nil
 	}
 	return fmt.Errorf("%w (cluster %s, directory %s)", membership.ErrBootstrapDataMissing, n.clusterID, n.cfg.DataDir)

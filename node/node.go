@@ -228,7 +228,10 @@ func (n *Node) watchMirrorsFile(ctx context.Context) error {
 	if path := n.cfg.mirrorsFile; path != "" {
 		w := &n.mirrorsFile
 		who := messages.NodeRequester(n.cfg.NodeID, messages.MirrorsFileRequest)
-		w.Path, w.IsController, w.Clock, w.Log = path, n.guests.IsController, n.clock, n.log.Named("mirrors-file")
+		w.Path = path
+		w.IsController = n.guests.IsController
+		w.Clock = n.clock
+		w.Log = n.log.Named("mirrors-file")
 		w.Submit = func(ctx context.Context, cmd messages.Command) messages.Outcome {
 			return n.controller.Submit(ctx, who, cmd)
 		}
@@ -528,12 +531,13 @@ func (n *Node) listenAndRegister(ctx context.Context) error {
 		return err
 	}
 	previousRack := n.store.Image().Racks()[n.cfg.NodeID]
-	if err := n.register(ctx, messages.Node{
+	self := messages.Node{
 		ID:          n.cfg.NodeID,
 		Rack:        n.cfg.rack,
 		Incarnation: messages.NewTopicID(),
 		Endpoints:   endpoints,
-	}); err != nil {
+	}
+	if err := n.register(ctx, self); err != nil {
 		return err
 	}
 	n.onStop(n.store.Subscribe(metadata.LogSecrets(n.cfg.secrets, n.log)))

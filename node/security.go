@@ -52,7 +52,8 @@ func (n *Node) listenerSecurity() listener.Security {
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
-	return err == nil && (host == "localhost" || (ip != nil && ip.IsLoopback()))
+	isLoopbackIP := ip != nil && ip.IsLoopback()
+	return err == nil && (host == "localhost" || isLoopbackIP)
 }
 
 const bootstrapTimeout = time.Minute
