@@ -68,6 +68,7 @@ func (c *Carried) Add(position int64, e Entry) {
 		}
 		position = wrapper.Base
 	}
+
 	p := c.partition(e.Key)
 	if _, ok := p.operations[position]; !ok {
 		e.Op.Batches = slices.Clone(e.Op.Batches)
@@ -144,12 +145,13 @@ func (c *Carried) Between(key messages.PartitionKey, first, last uint64) (operat
 	if first = max(first, c.earliest(key)); first > last {
 		return nil, true
 	}
+
 	p := c.partitions[key]
-	if p == nil || !slices.ContainsFunc(p.ranges, func(r sequenceRange) bool {
-		return r.first <= first && last <= r.last
-	}) {
+	covers := func(r sequenceRange) bool { return r.first <= first && last <= r.last }
+	if p == nil || !slices.ContainsFunc(p.ranges, covers) {
 		return nil, false
 	}
+
 	for _, position := range slices.Sorted(maps.Keys(p.operations)) {
 		if sequence := SequenceOf(position); first <= sequence && sequence <= last {
 			operations = append(operations, CarriedOperation{position, p.operations[position]})
@@ -168,8 +170,10 @@ func (c *Carried) Messages(author Author) (out []Message) {
 			size = 0
 		}
 		m := &out[len(out)-1]
-		m.Entries, size = append(m.Entries, e), size+e.size()
+		m.Entries = append(m.Entries, e)
+		size += e.size()
 	}
+
 	for key, p := range c.partitions {
 		for position, op := range p.operations {
 			original := Entry{Key: key, Op: op}

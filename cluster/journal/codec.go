@@ -119,6 +119,7 @@ func (m *Message) AppendTo(b []byte) []byte {
 	b = be.AppendUint32(b, uint32(m.Author.Node))
 	b = append(b, m.Author.Incarnation[:]...)
 	b = be.AppendUint64(b, m.Number)
+
 	for i := range m.Entries {
 		b = m.Entries[i].appendTo(b)
 		if kind := m.Entries[i].Op.Kind; kind >= OpCommit && kind < opMark {
@@ -148,6 +149,7 @@ func (e *Entry) appendTo(b []byte) []byte {
 		}
 		reason = reason[:cut]
 	}
+
 	b = append(b, e.Key.TopicID[:]...)
 	b = be.AppendUint64(b, uint64(e.Key.CreatedAt))
 	b = be.AppendUint32(b, uint32(e.Key.Partition))
@@ -176,13 +178,16 @@ func Parse(b []byte) (Message, error) {
 	if len(b) < messageHeaderSize || b[0] == 0 {
 		return Message{}, fmt.Errorf("%w: no valid header in %d bytes", ErrDamagedMessage, len(b))
 	}
-	if sum, want := crc32.Checksum(b[8:], castagnoli), be.Uint32(b[4:]); sum != want {
+	sum := crc32.Checksum(b[8:], castagnoli)
+	want := be.Uint32(b[4:])
+	if sum != want {
 		return Message{}, fmt.Errorf("%w: stored checksum %08x, computed %08x", ErrDamagedMessage, want, sum)
 	}
 	count := int(be.Uint16(b[2:]))
 	if count > MessageEntriesMax || count*entryHeaderSize > len(b)-messageHeaderSize {
 		return Message{}, fmt.Errorf("%w: %d entries in %d bytes", ErrDamagedMessage, count, len(b))
 	}
+
 	m := Message{Author: Author{Node: messages.NodeID(be.Uint32(b[8:]))}, Number: be.Uint64(b[28:])}
 	copy(m.Author.Incarnation[:], b[12:28])
 	rest := b[messageHeaderSize:]
@@ -195,6 +200,7 @@ func Parse(b []byte) (Message, error) {
 			return Message{}, fmt.Errorf("%w: entry %d of %d", ErrDamagedMessage, i, count)
 		}
 	}
+
 	if len(rest) > 0 || b[1] != 0 {
 		return Message{}, fmt.Errorf("%w: %d bytes after the last entry", ErrDamagedMessage, len(rest))
 	}
@@ -212,6 +218,7 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 	if reason > ReasonBytesMax || int64(len(b)-entryHeaderSize) < int64(reason)+batches {
 		return nil, false
 	}
+
 	copy(e.Key.TopicID[:], b)
 	e.Key.CreatedAt = int64(be.Uint64(b[16:]))
 	e.Key.Partition = int32(be.Uint32(b[24:]))
@@ -232,6 +239,7 @@ func (e *Entry) parse(b []byte) (rest []byte, ok bool) {
 		op.Offset = 0
 		op.Epoch = 0
 	}
+
 	b = b[entryHeaderSize:]
 	e.Op.Reason = string(b[:reason])
 	end := reason + int(batches)

@@ -118,8 +118,11 @@ const (
 // NewProposer returns an empty Proposer whose first message has number 1.
 func NewProposer(author Author, o ProposerOptions) *Proposer {
 	return &Proposer{
-		author: author, opts: o.withDefaults(), firstSent: 1,
-		where: make(map[Ticket]uint64), taken: make(map[messages.PartitionKey]struct{}),
+		author:    author,
+		opts:      o.withDefaults(),
+		firstSent: 1,
+		where:     make(map[Ticket]uint64),
+		taken:     make(map[messages.PartitionKey]struct{}),
 	}
 }
 
@@ -144,6 +147,7 @@ func (p *Proposer) Abandon(t Ticket) {
 		p.abandonSent(t, number)
 		return
 	}
+
 	queue := p.waiting[p.waitingHead:]
 	i := sort.Search(len(queue), func(i int) bool { return queue[i].ticket >= t })
 	if i == len(queue) || queue[i].ticket != t || !queue[i].live {
@@ -179,6 +183,7 @@ func (p *Proposer) compactQueue() {
 	if len(p.waiting) < 64 || p.live*2 > len(p.waiting) {
 		return
 	}
+
 	kept := p.waiting[:0]
 	for _, w := range p.waiting[p.waitingHead:] {
 		if w.live {
@@ -207,15 +212,17 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 			return number, m.payload, true
 		}
 	}
+
 	p.compactQueue()
 	p.starved = 0
 	if p.live == 0 || len(p.sent)-p.sentHead >= p.opts.UnappliedMax {
 		return 0, nil, false
 	}
-	if p.unackedMessages >= p.opts.SmallInFlightMax && p.liveBytes < p.opts.GatherBytesMax &&
-		p.live < MessageEntriesMax {
+	fillsMessage := p.liveBytes >= p.opts.GatherBytesMax || p.live >= MessageEntriesMax
+	if p.unackedMessages >= p.opts.SmallInFlightMax && !fillsMessage {
 		return 0, nil, false
 	}
+
 	first := p.waiting[p.waitingHead].entry.size() + messageHeaderSize
 	if p.unacked > 0 && p.unacked+first > p.opts.InFlightBytesMax {
 		return 0, nil, false
@@ -251,6 +258,7 @@ func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 	m.Author = p.author
 	m.Number = p.firstSent + uint64(len(p.sent)-p.sentHead)
 	m.Entries = m.Entries[:0]
+
 	size := messageHeaderSize
 	tickets := make([]Ticket, 0, min(p.live, MessageEntriesMax))
 	for ; p.waitingHead < len(p.waiting); p.popWaiting() {
@@ -259,13 +267,15 @@ func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 			continue
 		}
 		n := w.entry.size()
-		if len(tickets) > 0 && (size+n > p.opts.GatherBytesMax || p.unacked+size+n > p.opts.InFlightBytesMax ||
-			len(tickets) == MessageEntriesMax) {
+		isFull := size+n > p.opts.GatherBytesMax || len(tickets) == MessageEntriesMax
+		exceedsInFlight := p.unacked+size+n > p.opts.InFlightBytesMax
+		if len(tickets) > 0 && (isFull || exceedsInFlight) { // the first entry is sent whatever its size
 			break
 		}
 		if _, twice := p.taken[w.entry.Key]; twice {
 			break
 		}
+
 		p.taken[w.entry.Key] = struct{}{}
 		m.Entries = append(m.Entries, w.entry)
 		tickets = append(tickets, w.ticket)
@@ -274,6 +284,7 @@ func (p *Proposer) buildMessage() (number uint64, payload []byte, ok bool) {
 		p.liveBytes -= n
 		size += n
 	}
+
 	payload = m.AppendTo(make([]byte, 0, size))
 	clear(m.Entries)
 	p.sent = append(p.sent, sentMessage{
@@ -316,6 +327,7 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 	if m == nil || m.state == sentAcked {
 		return nil
 	}
+
 	p.addInFlight(-m.size)
 	m.payload = nil
 	m.sequence = sequence
@@ -334,6 +346,7 @@ func (p *Proposer) Lost(number uint64) bool {
 	if m == nil || m.state != sentInFlight {
 		return false
 	}
+
 	m.state = sentLost
 	if m.live == 0 {
 		p.markDone(m)
@@ -379,6 +392,7 @@ func (p *Proposer) Applied(m Message) (tickets []Ticket, ok bool) {
 	if s == nil || len(s.tickets) != len(m.Entries) {
 		return nil, false
 	}
+
 	for _, t := range s.tickets {
 		delete(p.where, t)
 	}

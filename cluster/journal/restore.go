@@ -120,8 +120,10 @@ func Newer(s, old State) bool { return s.Sequence >= old.Sequence }
 // local.Sequence to peer.TruncatedAt. If local.Sequence stayed higher, a later call could overlook
 // a truncation and mistake the partial copy for a prefix of another peer's log.
 func Extends(local State, localEnd int64, peer State) bool {
-	return local.Sequence > 0 && peer.TruncatedAt <= local.Sequence && local.Sequence <= peer.Sequence &&
-		peer.LogStart <= localEnd && localEnd <= peer.LogEnd
+	isEarlierState := 0 < local.Sequence && local.Sequence <= peer.Sequence
+	missedTruncation := local.Sequence < peer.TruncatedAt
+	endsInPeersLog := peer.LogStart <= localEnd && localEnd <= peer.LogEnd
+	return isEarlierState && !missedTruncation && endsInPeersLog
 }
 
 // Install returns the state that a replica adopts after copying a peer's log. The peer's state

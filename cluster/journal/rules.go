@@ -186,23 +186,31 @@ func RefusalError(r Refusal, s State, op Operation) error {
 // records that were acknowledged in the meantime.
 func Decide(s State, seq int64, op Operation) (State, Refusal) {
 	s.Sequence = seq
-	if isMalformed(op) {
-		return s, RefusedMalformed
-	}
-	if op.Kind == OpClaim || op.Kind == OpUncleanElection {
-		if op.Epoch < s.Epoch || (op.Epoch == s.Epoch && (op.Node != s.Node || op.Kind != OpClaim)) {
-			return s, RefusedEpoch
-		}
-	} else if op.Generation != s.Generation {
-		return s, RefusedGeneration
-	}
+
 	switch {
+	case isMalformed(op):
+		return s, RefusedMalformed
+	case op.electsLeader() && !op.mayLeadAfter(s):
+		return s, RefusedEpoch
+	case !op.electsLeader() && op.Generation != s.Generation:
+		return s, RefusedGeneration
 	case op.hasBase() && op.Base != s.LogEnd:
 		return s, RefusedBase
 	case op.appends() && !s.Mode.Accepts(op.Class):
 		return s, RefusedMode
 	}
 	return stateAfter(s, seq, op), Accepted
+}
+
+// electsLeader reports whether the operation is checked by its leader epoch instead of its generation, which a new
+// leader need not know.
+func (op *Operation) electsLeader() bool { return op.Kind == OpClaim || op.Kind == OpUncleanElection }
+
+// mayLeadAfter reports whether the operation's leader epoch is recent enough. A leader may repeat its claim. An unclean
+// election may not be repeated, because it would replace the log a second time.
+func (op *Operation) mayLeadAfter(s State) bool {
+	repeatsClaim := op.Kind == OpClaim && op.Epoch == s.Epoch && op.Node == s.Node
+	return op.Epoch > s.Epoch || repeatsClaim
 }
 
 func (op *Operation) appends() bool { return op.Kind == OpAppend || op.Kind == OpCommit }
@@ -255,6 +263,7 @@ func stateAfter(s State, seq int64, op Operation) State {
 		s.TruncatedAt = seq
 	case opMark: // unreachable, because Decide refuses this kind as malformed
 	}
+
 	s.Generation = seq
 	return s
 }
@@ -265,8 +274,9 @@ func isMalformed(op Operation) bool {
 	case OpClaim:
 		return op.Epoch < 0 || op.Node < 0
 	case OpAppend, OpCommit:
-		return op.Size < 0 || op.Base < 0 || op.End <= op.Base || op.Class < messages.ClassClient ||
-			op.Class > messages.ClassInternal
+		hasOffsets := 0 <= op.Base && op.Base < op.End
+		hasKnownClass := messages.ClassClient <= op.Class && op.Class <= messages.ClassInternal
+		return op.Size < 0 || !hasOffsets || !hasKnownClass
 	case OpTruncate, OpRestartAt:
 		return op.Offset < 0 || op.Base < 0
 	case OpRaiseLogStart:

@@ -38,25 +38,30 @@ type Progress struct {
 func Trim(first uint64, size, limit int64, nodes []Progress) (keep uint64, abandoned []messages.NodeID) {
 	nodes = slices.Clone(nodes)
 	slices.SortStableFunc(nodes, func(a, b Progress) int { return cmp.Compare(a.Needs, b.Needs) })
+	hasGap := func(n Progress) bool { return 0 < n.Needs && n.Needs < first }
+
 	// A live node may not have noticed yet that messages it needs were trimmed. It then wrongly
 	// reports its replicas as in sync, so a dead node may have the only copy of some records
 	// without being marked Sole. In that case, keep the messages of all dead nodes.
-	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool {
-		return n.Live && 0 < n.Needs && n.Needs < first
-	})
+	unnoticedGap := slices.ContainsFunc(nodes, func(n Progress) bool { return n.Live && hasGap(n) })
+	mayAbandon := size > limit && !unnoticedGap
+
 	var abandonedAt uint64 // position of the abandoned nodes
 	for _, n := range nodes {
+		isDispensable := !n.Live && !n.Sole
+		isFurthestBehind := abandonedAt == 0 || n.Needs == abandonedAt
 		switch {
-		case 0 < n.Needs && n.Needs < first && !n.Sole:
+		case hasGap(n) && !n.Sole:
 			// The messages that this node needs are already trimmed, so it does not limit the trim.
 			continue
-		case !n.Live && !n.Sole && size > limit && (abandonedAt == 0 || n.Needs == abandonedAt) && !unnoticedGap:
+		case mayAbandon && isDispensable && isFurthestBehind:
 			abandoned = append(abandoned, n.Node)
 			abandonedAt = n.Needs
 		default:
 			return max(first, n.Needs), abandoned
 		}
 	}
+
 	// Every node was skipped or abandoned. Trim nothing, because the stream may be the only place
 	// that still has the data.
 	return first, nil
