@@ -76,6 +76,7 @@ func (a Access) Plan() AccessPlan {
 		present: a.There.copies(),
 		source:  a.Source.copies(),
 	}
+
 	all := maps.Collect(maps.All(a.Copies))
 	for item := range want.copies {
 		all[item] = a.Copies[item]
@@ -85,9 +86,11 @@ func (a Access) Plan() AccessPlan {
 			c.plan.States = append(c.plan.States, messages.CopyChange{TargetCopy: item, State: next})
 		}
 	}
+
 	denialsFirst := func(a, b messages.ACL) int { return cmp.Compare(a.Permission, b.Permission) }
 	slices.SortStableFunc(c.plan.Create, denialsFirst)
 	slices.SortStableFunc(c.plan.Delete, func(a, b messages.ACL) int { return denialsFirst(b, a) })
+
 	c.describe()
 	return c.plan
 }
@@ -123,17 +126,22 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		value = onSource
 		wanted = true
 	}
+
 	now, exists := c.present[item]
+	isCurrent := exists && now.Equal(value)
 	isGrant := item.ACL.Permission == messages.ACLAllow
+
 	switch {
 	case state == "" && exists: // the target's operator created it, not this mirror
 		return ""
 	case state == messages.CopyKept, c.moved.serves(item):
-		if isGrant && wanted && !exists && c.want.fed.serves(item) {
-			c.missing = append(c.missing, item.String())
-		}
-		if isGrant && !wanted && exists && c.want.fed.serves(item) {
-			c.revoked = append(c.revoked, item.String())
+		if isGrant && c.want.fed.serves(item) {
+			switch {
+			case wanted && !exists:
+				c.missing = append(c.missing, item.String())
+			case !wanted && exists:
+				c.revoked = append(c.revoked, item.String())
+			}
 		}
 		if state == "" {
 			return ""
@@ -145,13 +153,15 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 		if c.Adds {
 			c.change(item, &value)
 		}
-	case state == messages.CopyAdopted && (!c.Adds || (wanted && exists && now.Equal(value))):
+	case state == messages.CopyAdopted && !c.Adds:
+		return state
+	case state == messages.CopyAdopted && wanted && isCurrent:
 		return state
 	case !wanted && !exists:
 		return ""
 	case !wanted:
 		c.change(item, nil)
-	case exists && now.Equal(value):
+	case isCurrent:
 		return messages.CopyPresent
 	case isGrant && (state == messages.CopyPresent || state == messages.CopyAdopted):
 		// Whoever deleted the grant on the target may have had a reason.
@@ -162,6 +172,7 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 	default:
 		c.change(item, &value)
 	}
+
 	if state == messages.CopyAdopted {
 		return state
 	}
@@ -183,10 +194,14 @@ func (c *reconciliation) describe() {
 	add := func(risk bool, text, fix string, items []string) {
 		if len(items) > 0 {
 			c.plan.Findings = append(c.plan.Findings, protection.Finding{
-				Kind: protection.KindTargetAccess, Risk: risk, Text: text + ": " + messages.ShortList(items),
-				GenericText: text, Fix: fix,
+				Kind:        protection.KindTargetAccess,
+				Risk:        risk,
+				Text:        text + ": " + messages.ShortList(items),
+				GenericText: text,
+				Fix:         fix,
 			})
 		}
+
 	}
 	var needed, others []string
 	c.plan.Withheld = c.want.withheld
@@ -197,6 +212,7 @@ func (c *reconciliation) describe() {
 			others = append(others, w.String())
 		}
 	}
+
 	fix := "Grant the applications what they need on the target with kafka-acls.sh."
 	if !c.Dedicated {
 		fix += " If the target has no other users, repeat kagami target add with --dedicated instead."
@@ -209,6 +225,7 @@ func (c *reconciliation) describe() {
 		"of the target", "", others)
 	add(false, "the source has revoked ACLs that stay on the target, because applications run there; "+
 		"delete them there unless they need them", "", c.revoked)
+
 	if c.Adds {
 		add(false, plan.OwnGrantsText, "", c.OwnGrants())
 	}
@@ -228,37 +245,38 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 	// allowed returns the grants for the ACL's user that exist on the target or will be copied to it.
 	allowed := func(kind messages.ACLResourceType, op messages.ACLOperation) (grants []messages.ACL) {
 		for _, other := range slices.Concat(c.There.ACLs, c.want.acls) {
-			if isGrant(other, kind) && other.Includes(op) &&
-				(other.Principal == everyone || acl.Principal == everyone || other.Principal == acl.Principal) {
+			if isGrant(other, kind) && other.Includes(op) && sharePrincipal(other, acl) {
 				grants = append(grants, other)
 			}
 		}
 		return grants
 	}
+
 	switch {
 	case !w.IsACL() || acl.Permission != messages.ACLAllow || slices.Contains(c.Privileged, userOf(acl)):
 		return false
 	case acl.Type == messages.ACLTopic:
-		return len(acl.CoveredIn(c.Fed)) > 0 && !slices.ContainsFunc(allowed(acl.Type, acl.Operation),
-			func(other messages.ACL) bool { return other.Covers(acl.Name) })
+		return len(acl.CoveredIn(c.Fed)) > 0 && !anyCovers(allowed(acl.Type, acl.Operation), acl.Name)
 	case acl.Type == messages.ACLTransactionalID:
 		writes := allowed(messages.ACLTopic, messages.ACLWrite)
-		return acl.Includes(messages.ACLWrite) && len(allowed(acl.Type, messages.ACLWrite)) == 0 &&
-			slices.ContainsFunc(c.Transactional, func(topic string) bool {
-				return contains(c.Fed, topic) && anyCovers(writes, topic)
-			})
+		mayWrite := func(topic string) bool { return contains(c.Fed, topic) && anyCovers(writes, topic) }
+		isOnlyGrant := acl.Includes(messages.ACLWrite) && len(allowed(acl.Type, messages.ACLWrite)) == 0
+		return isOnlyGrant && slices.ContainsFunc(c.Transactional, mayWrite)
 	}
+
 	reads := allowed(messages.ACLTopic, messages.ACLRead)
+	mayRead := func(o kraft.GroupOffset) bool { return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic) }
 	groups := allowed(acl.Type, messages.ACLRead)
 	needed := false
 	for _, g := range c.Groups {
-		if slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool {
-			return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic)
-		}) {
-			if anyCovers(groups, g.Name) {
-				return false
-			}
-			needed = needed || (acl.Covers(g.Name) && acl.Includes(messages.ACLRead))
+		if !slices.ContainsFunc(g.Offsets, mayRead) {
+			continue
+		}
+		if anyCovers(groups, g.Name) {
+			return false
+		}
+		if acl.Covers(g.Name) && acl.Includes(messages.ACLRead) {
+			needed = true
 		}
 	}
 	return needed
@@ -267,6 +285,16 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 const everyone = messages.ACLUserPrefix + messages.ACLWildcard
 
 func userOf(a messages.ACL) string { return strings.TrimPrefix(a.Principal, messages.ACLUserPrefix) }
+
+// sharePrincipal reports whether both ACLs apply to some user.
+func sharePrincipal(a, b messages.ACL) bool {
+	return a.Principal == b.Principal || a.Principal == everyone || b.Principal == everyone
+}
+
+// isOnApplicationResource reports whether an ACL is on a type of resource that producers and consumers use.
+func isOnApplicationResource(a messages.ACL) bool {
+	return a.Type == messages.ACLTopic || a.Type == messages.ACLGroup || a.Type == messages.ACLTransactionalID
+}
 
 func isGrant(a messages.ACL, kind messages.ACLResourceType) bool {
 	return a.Type == kind && a.Permission == messages.ACLAllow
@@ -297,6 +325,7 @@ func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
 	if unrestricted && len(topics) > 0 {
 		u.users[messages.ACLWildcard] = true
 	}
+
 	for _, acl := range acls {
 		if isGrant(acl, messages.ACLTopic) && len(acl.CoveredIn(topics)) > 0 {
 			u.users[userOf(acl)] = true
@@ -313,9 +342,13 @@ func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
 func (a Access) findMoved() usage {
 	u := a.usageOf(a.Moved, slices.Concat(a.Source.ACLs, a.There.ACLs))
 	for _, acl := range a.There.ACLs {
+		if acl.Permission != messages.ACLAllow {
+			continue
+		}
 		item := messages.TargetCopy{ACL: acl}
-		if state := a.Copies[item]; acl.Permission == messages.ACLAllow &&
-			(state == messages.CopyKept || (state != "" && u.serves(item))) {
+		state := a.Copies[item]
+		stays := state == messages.CopyKept || (state != "" && u.serves(item))
+		if stays {
 			u.grants = append(u.grants, acl)
 		}
 	}
@@ -323,22 +356,26 @@ func (a Access) findMoved() usage {
 }
 
 func (u usage) includes(user string) bool {
-	return u.users[user] || u.users[messages.ACLWildcard] || (user == messages.ACLWildcard && len(u.users) > 0)
+	if user == messages.ACLWildcard {
+		return len(u.users) > 0
+	}
+	return u.users[user] || u.users[messages.ACLWildcard]
 }
 
 // serves reports whether the applications of the topics may depend on an ACL, quota or group config.
 func (u usage) serves(item messages.TargetCopy) bool {
 	acl := item.ACL
 	setting := item.Setting
-	switch consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]; {
-	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, func(grant messages.ACL) bool {
-		return Limits(acl, grant)
-	}):
+	consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]
+	namesKnownGroup := known && acl.Type == messages.ACLGroup && acl.Pattern == messages.ACLLiteral
+	isLimited := func(grant messages.ACL) bool { return Limits(acl, grant) }
+
+	switch {
+	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, isLimited):
 		return true
 	case acl.Type == messages.ACLTopic:
 		return len(acl.CoveredIn(u.topics)) > 0
-	case setting.Kind == messages.SettingGroupConfig, known && acl.Type == messages.ACLGroup &&
-		acl.Pattern == messages.ACLLiteral:
+	case setting.Kind == messages.SettingGroupConfig, namesKnownGroup:
 		return consumes || (!known && len(u.topics) > 0)
 	case item.IsACL():
 		return u.includes(userOf(acl))

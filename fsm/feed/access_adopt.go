@@ -25,16 +25,21 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	if len(names) == 0 {
 		return nil
 	}
+
 	want := a.selectCopies()
 	onSource := a.Source.copies()
 	present := a.There.copies()
 	maps.Copy(onSource, want.copies)
 	ours := a.usageOf(names, a.Source.ACLs)
 	others := a.usageOf(otherTopics, a.There.ACLs)
+
 	for _, item := range slices.SortedFunc(maps.Keys(present), messages.TargetCopy.Compare) {
 		value, has := onSource[item]
-		if has && value.Equal(present[item]) && a.servesApplications(item) && ours.serves(item) &&
-			(a.Dedicated || !others.serves(item)) {
+		isOnBoth := has && value.Equal(present[item])
+		if !isOnBoth || !a.servesApplications(item) || !ours.serves(item) {
+			continue
+		}
+		if a.Dedicated || !others.serves(item) {
 			adopted = append(adopted, messages.CopyChange{TargetCopy: item, State: messages.CopyAdopted})
 		}
 	}
@@ -51,9 +56,7 @@ func (a Access) servesApplications(item messages.TargetCopy) bool {
 	user := item.Setting.Entity.User
 	switch {
 	case item.IsACL():
-		return !isKagami(userOf(acl)) && slices.Contains([]messages.ACLResourceType{
-			messages.ACLTopic, messages.ACLGroup, messages.ACLTransactionalID,
-		}, acl.Type)
+		return !isKagami(userOf(acl)) && isOnApplicationResource(acl)
 	case item.Setting.Kind == messages.SettingQuota:
 		return user.Set && !user.Default && !isKagami(user.Name)
 	}
@@ -71,8 +74,8 @@ func (a Access) OwnGrants() (grants []string) {
 		}
 		exceeds := func(op messages.ACLOperation) bool {
 			allowed := slices.DeleteFunc(slices.Clone(a.Source.ACLs), func(other messages.ACL) bool {
-				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) ||
-					(other.Principal != acl.Principal && other.Principal != everyone)
+				appliesToUser := other.Principal == acl.Principal || other.Principal == everyone
+				return !isGrant(other, messages.ACLTopic) || !other.Includes(op) || !appliesToUser
 			})
 			return acl.Includes(op) && slices.ContainsFunc(acl.CoveredIn(names), func(name string) bool {
 				return !anyCovers(allowed, name)

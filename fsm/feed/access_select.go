@@ -17,6 +17,11 @@ var internalTopics = []string{
 	"__remote_log_metadata",
 }
 
+// changingOperations lists the operations that change a topic.
+var changingOperations = []messages.ACLOperation{
+	messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs,
+}
+
 // Withheld is an ACL, quota or group config of the source that is not copied to the target.
 type Withheld struct {
 	messages.TargetCopy
@@ -42,22 +47,23 @@ func (a Access) selectCopies() *selection {
 	if len(a.Fed) == 0 {
 		return s
 	}
+
 	for _, acl := range a.There.ACLs {
-		if acl.Permission == messages.ACLAllow && a.Copies[messages.TargetCopy{ACL: acl}] == "" &&
-			!s.isPrivileged(acl) {
+		isCopy := a.Copies[messages.TargetCopy{ACL: acl}] != ""
+		if acl.Permission == messages.ACLAllow && !isCopy && !s.isPrivileged(acl) {
 			s.own = append(s.own, acl)
 		}
 	}
+
 	kagami := a.usersOfKagami()
-	acls := slices.DeleteFunc(slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare),
-		func(acl messages.ACL) bool {
-			return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) ||
-				(acl.Type != messages.ACLTopic && acl.Type != messages.ACLGroup &&
-					acl.Type != messages.ACLTransactionalID)
-		})
+	acls := slices.SortedFunc(slices.Values(a.Source.ACLs), messages.ACL.Compare)
+	acls = slices.DeleteFunc(acls, func(acl messages.ACL) bool {
+		return a.NoAuthorizer || slices.Contains(kagami, userOf(acl)) || !isOnApplicationResource(acl)
+	})
 	s.denials = slices.DeleteFunc(slices.Clone(acls), func(acl messages.ACL) bool {
 		return acl.Permission != messages.ACLDeny
 	})
+
 	for _, acl := range acls {
 		for _, part := range s.narrow(acl) {
 			if part.Permission == messages.ACLAllow {
@@ -67,6 +73,7 @@ func (a Access) selectCopies() *selection {
 			}
 		}
 	}
+
 	for _, setting := range slices.SortedFunc(maps.Keys(a.Source.Settings), messages.Setting.Compare) {
 		s.addSetting(setting)
 	}
@@ -77,11 +84,11 @@ func (a Access) selectCopies() *selection {
 // omitted, if it may produce, or if it may join a group and is not the guest's user.
 func (a Access) usersOfKagami() []string {
 	return slices.DeleteFunc(slices.Concat(a.Mirrors, a.Guests), func(user string) bool {
+		isGuest := slices.Contains(a.Guests, user)
 		return slices.ContainsFunc(a.Source.ACLs, func(acl messages.ACL) bool {
-			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) &&
-				!slices.Contains(a.Guests, user)
-			return userOf(acl) == user &&
-				(consumes || (isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite)))
+			produces := isGrant(acl, messages.ACLTopic) && acl.Includes(messages.ACLWrite)
+			consumes := isGrant(acl, messages.ACLGroup) && acl.Includes(messages.ACLRead) && !isGuest
+			return userOf(acl) == user && (produces || consumes)
 		})
 	})
 }
@@ -101,8 +108,11 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 	if s.Copies[item] == messages.CopyAdopted {
 		return
 	}
-	if _, exists := s.There.Settings[item.Setting]; (item.IsACL() && slices.Contains(s.own, item.ACL)) ||
-		(exists && s.There.Settings[item.Setting].Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == "") {
+
+	value, exists := s.There.Settings[item.Setting]
+	isOwnSetting := exists && value.Equal(s.Source.Settings[item.Setting]) && s.Copies[item] == ""
+	isOwnACL := item.IsACL() && slices.Contains(s.own, item.ACL)
+	if isOwnACL || isOwnSetting {
 		return // the operator has already created it on the target
 	}
 	s.withheld = append(s.withheld, Withheld{item, reason})
@@ -113,9 +123,11 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 	// Once a topic has moved, a new pattern could match that topic, or topics that were created on the target since.
 	whole := s.Dedicated && (len(s.Moved) == 0 || s.Copies[messages.TargetCopy{ACL: acl}] != "")
+	affectsKafka := s.isPrivileged(acl) || slices.Contains(internalTopics, acl.Name)
 	isPattern := acl.Pattern == messages.ACLPrefixed || isWildcard(acl)
+
 	switch {
-	case acl.Type == messages.ACLTopic && whole && !s.isPrivileged(acl) && !slices.Contains(internalTopics, acl.Name):
+	case acl.Type == messages.ACLTopic && whole && !affectsKafka:
 		return []messages.ACL{acl}
 	case acl.Type == messages.ACLTopic && isPattern && s.hadGrant(acl): // literal copies would outlast its revocation
 		return nil
@@ -131,6 +143,7 @@ func (s *selection) narrow(acl messages.ACL) (parts []messages.ACL) {
 	case acl.Permission == messages.ACLDeny || !s.fed.includes(userOf(acl)): // see addGrant for denials
 		return nil
 	}
+
 	if reason := s.whyShared(acl); reason != "" {
 		s.withhold(messages.TargetCopy{ACL: acl}, reason)
 		return nil
@@ -152,16 +165,19 @@ func (s *selection) whyShared(acl messages.ACL) string {
 	if acl.Type == messages.ACLGroup {
 		uses = messages.ACLRead
 	}
+	coversOwnGroup := acl.Type == messages.ACLGroup &&
+		(acl.Covers(messages.OriginalsGroup) || slices.ContainsFunc(s.OwnGroups, acl.Covers))
+	givesNamesToOther := func(own messages.ACL) bool {
+		givesNames := own.Type == acl.Type && own.Includes(uses) && !isWildcard(own)
+		return givesNames && own.Principal != acl.Principal && overlap(own, acl)
+	}
+
 	switch {
 	case isWildcard(acl):
 		return "a wildcard would reach the target's other users"
-	case acl.Type == messages.ACLGroup &&
-		(acl.Covers(messages.OriginalsGroup) || slices.ContainsFunc(s.OwnGroups, acl.Covers)):
+	case coversOwnGroup:
 		return "it covers a group of the target's own"
-	case slices.ContainsFunc(s.own, func(own messages.ACL) bool {
-		return own.Type == acl.Type && own.Includes(uses) && !isWildcard(own) &&
-			own.Principal != acl.Principal && overlap(own, acl)
-	}):
+	case slices.ContainsFunc(s.own, givesNamesToOther):
 		return "the target has given those names to another user"
 	}
 	return ""
@@ -170,8 +186,9 @@ func (s *selection) whyShared(acl messages.ACL) string {
 // isHarmless reports whether a denial cannot hinder the target's brokers and the guest. Neither produces records, so a
 // denial of WRITE on topics is always harmless.
 func (s *selection) isHarmless(denial messages.ACL) bool {
-	return (denial.Principal != everyone && !s.isPrivileged(denial)) ||
-		(denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite)
+	mayApplyToThem := denial.Principal == everyone || s.isPrivileged(denial)
+	onlyDeniesProducing := denial.Type == messages.ACLTopic && denial.Operation == messages.ACLWrite
+	return !mayApplyToThem || onlyDeniesProducing
 }
 
 // addGrant selects a grant together with the denials that limit it. If one of those denials cannot be copied, the grant
@@ -179,18 +196,24 @@ func (s *selection) isHarmless(denial messages.ACL) bool {
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
-		// See narrow.
-		if !Limits(denial, grant) || (s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated)) {
+		if !Limits(denial, grant) {
 			continue
 		}
+		isCopiedAnyway := s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) // see narrow
+		if isCopiedAnyway {
+			continue
+		}
+
+		// Narrow the denial to the grant's user and names, so that it affects nobody else.
 		if denial.Principal == everyone {
 			denial.Principal = grant.Principal
 		}
-		if isWildcard(denial) ||
-			(denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)) {
+		isWiderPrefix := denial.Pattern == messages.ACLPrefixed && !isWildcard(grant) && denial.Covers(grant.Name)
+		if isWildcard(denial) || isWiderPrefix {
 			denial.Pattern = grant.Pattern
 			denial.Name = grant.Name
 		}
+
 		if !s.isHarmless(denial) {
 			s.withhold(messages.TargetCopy{ACL: grant},
 				"the denial that limits it would also apply to the target's brokers or the guest")
@@ -198,10 +221,10 @@ func (s *selection) addGrant(grant messages.ACL) {
 		}
 		denials = append(denials, denial)
 	}
+
+	// A pattern must not allow changing the target's internal topics.
 	for _, name := range internalTopics {
-		for _, op := range []messages.ACLOperation{
-			messages.ACLWrite, messages.ACLCreate, messages.ACLDelete, messages.ACLAlter, messages.ACLAlterConfigs,
-		} {
+		for _, op := range changingOperations {
 			if grant.Type == messages.ACLTopic && grant.Covers(name) && grant.Includes(op) {
 				denial := grant
 				denial.Pattern = messages.ACLLiteral
@@ -212,6 +235,7 @@ func (s *selection) addGrant(grant messages.ACL) {
 			}
 		}
 	}
+
 	for _, acl := range append(denials, grant) {
 		s.add(acl)
 	}
@@ -226,24 +250,29 @@ func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Nam
 
 // Limits reports whether a denial takes away something that a grant allows.
 func Limits(denial, grant messages.ACL) bool {
-	implied := denial.Operation == messages.ACLDescribe ||
+	if denial.Type != grant.Type || !overlap(denial, grant) || !sharePrincipal(denial, grant) {
+		return false
+	}
+
+	// A grant also allows describing the resource, and ALTER_CONFIGS allows describing its configs.
+	deniesImplied := denial.Operation == messages.ACLDescribe ||
 		(denial.Operation == messages.ACLDescribeConfigs && grant.Operation == messages.ACLAlterConfigs)
-	return denial.Type == grant.Type && overlap(denial, grant) &&
-		(denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || implied) &&
-		(denial.Principal == grant.Principal || denial.Principal == everyone || grant.Principal == everyone)
+	return denial.Includes(grant.Operation) || grant.Operation == messages.ACLAll || deniesImplied
 }
 
 func (s *selection) addSetting(setting messages.Setting) {
 	item := messages.TargetCopy{Setting: setting}
 	user := setting.Entity.User
+	appliesToAll := user.Default || (!user.Set && setting.Entity.ClientID.Name == "")
+	isPrivileged := user.Set && slices.Contains(s.Privileged, user.Name)
+
 	switch {
 	case setting.Kind == messages.SettingGroupConfig:
 		if s.Dedicated || s.fed.groups[setting.Name] {
 			s.copies[item] = s.Source.Settings[setting]
 		}
 	case setting.Kind != messages.SettingQuota:
-	case user.Default, !user.Set && setting.Entity.ClientID.Name == "", user.Set &&
-		slices.Contains(s.Privileged, user.Name):
+	case appliesToAll, isPrivileged:
 		s.withhold(item, "it would also apply to the target's brokers or the guest")
 	case s.Dedicated:
 		s.copies[item] = s.Source.Settings[setting]
@@ -260,7 +289,9 @@ func (s *selection) addSetting(setting messages.Setting) {
 // that is not the mirror's.
 func (s *selection) isOwnUser(name string) bool {
 	return contains(s.OwnUsers, name) || slices.ContainsFunc(s.own, func(acl messages.ACL) bool {
-		return acl.Type == messages.ACLTopic && userOf(acl) == name && !contains(s.Fed, acl.Name) &&
-			!contains(s.Moved, acl.Name)
+		if acl.Type != messages.ACLTopic || userOf(acl) != name {
+			return false
+		}
+		return !contains(s.Fed, acl.Name) && !contains(s.Moved, acl.Name)
 	})
 }

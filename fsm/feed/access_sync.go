@@ -55,34 +55,47 @@ func Leftovers(t *metadata.Target) []messages.TargetCopy {
 }
 
 func (p *pass) syncAccess() {
-	s := &p.access
 	if !p.isIdle(laneAccess) {
 		return
 	}
+
 	// Just after a reversal, this cluster may still have the ACLs and quotas of the former source.
-	adopts := len(p.adoption.topics) > 0 && !p.adoption.truncates
+	mayBeOutdated := len(p.adoption.topics) > 0 && !p.adoption.truncates
+	isFeeding := p.live && !p.promoted && p.Stored.Feeds()
 	isGuarded := func(t topic) bool { return t.isFollowed() || t.state == TopicTaken } // its records remain readable
-	a := Access{
-		Target: p.Stored.Target, Copies: p.Stored.Copies, Adds: p.live && !p.promoted && !adopts && p.Stored.Feeds(),
-		Fed:   namesOf(p.topicsThat(isGuarded)),
-		Moved: namesOf(p.topicsThat(func(t topic) bool { return t.stored.Stage != messages.TargetFed })),
-	}
+	hasMoved := func(t topic) bool { return t.stored.Stage != messages.TargetFed }
+
+	p.access.step(&p.agenda, p.topics, Access{
+		Target: p.Stored.Target,
+		Copies: p.Stored.Copies,
+		Adds:   isFeeding && !mayBeOutdated,
+		Fed:    namesOf(p.topicsThat(isGuarded)),
+		Moved:  namesOf(p.topicsThat(hasMoved)),
+	})
+}
+
+// step continues the current sync, or begins one if that is due. It fills in a.AccessViews and a.Deleted.
+func (s *accessSync) step(work *agenda, topics []topic, a Access) {
 	if s.views != nil {
 		maps.DeleteFunc(s.deleted, func(acl messages.ACL, _ bool) bool {
 			return a.Copies[messages.TargetCopy{ACL: acl}] == ""
 		})
 		a.Deleted = s.deleted
 		a.AccessViews = *s.views
-		p.changeAccess(a.Plan())
+		s.carryOut(work, a.Plan())
 		return
 	}
+
 	scope := fmt.Sprint(len(a.Fed), len(a.Moved), a.Adds, a.Phase, a.Dedicated)
-	if p.Now.Before(s.nextAt) && scope == s.scope {
+	if work.at.Before(s.nextAt) && scope == s.scope {
 		return
 	}
-	s.beganAt, s.nextAt, s.scope = p.Now, p.Now.Add(accessInterval), scope
-	read := &ReadAccess{Topics: namesOf(slices.Values(p.topics))}
-	p.start(laneAccess, read, func(time.Time) {
+	s.beganAt = work.at
+	s.nextAt = work.at.Add(accessInterval)
+	s.scope = scope
+
+	read := &ReadAccess{Topics: namesOf(slices.Values(topics))}
+	work.start(laneAccess, read, func(time.Time) {
 		s.views = &read.AccessViews
 		if read.Err != nil {
 			s.end(read.Err, nil)
@@ -90,19 +103,18 @@ func (p *pass) syncAccess() {
 	})
 }
 
-func (p *pass) changeAccess(plan AccessPlan) {
-	s := &p.access
+func (s *accessSync) carryOut(work *agenda, plan AccessPlan) {
 	switch {
 	case len(plan.States) > 0:
 		a := &Store{Change: messages.ChangeTarget{Copies: plan.States[:min(len(plan.States), copiesAtOnce)]}}
-		p.start(laneAccess, a, func(time.Time) {
+		work.start(laneAccess, a, func(time.Time) {
 			if a.Err != nil {
 				s.end(a.Err, plan.Findings)
 			}
 		})
 	case len(plan.Create)+len(plan.Delete)+len(plan.Settings) > 0:
 		a := &ChangeAccess{Create: plan.Create, Delete: plan.Delete, Settings: plan.Settings}
-		p.start(laneAccess, a, func(now time.Time) {
+		work.start(laneAccess, a, func(now time.Time) {
 			s.noteChange(a)
 			s.end(a.Err, plan.Findings)
 			// Sync again soon to confirm the copies. A later deletion on the target can then be told from a failed
@@ -136,12 +148,14 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 	if s.failingSince.IsZero() {
 		s.failingSince = s.beganAt
 	}
+
 	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that
 	// counts.
 	if err != nil && !kraft.IsRefusal(err) && s.beganAt.Sub(s.failingSince) < StalledAfter {
 		s.nextAt = s.beganAt.Add(accessInterval / 10)
 		return
 	}
+
 	s.syncedAt = s.beganAt
 	s.err = err
 	s.findings = findings
@@ -149,6 +163,7 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 		s.failingSince = time.Time{}
 		return
 	}
+
 	const text = "ACLs, quotas or group configs cannot be copied to the target"
 	cause := strings.TrimSuffix(kraft.Explain(err), ".")
 	if errors.Is(err, kraft.ErrGroupDenied) {

@@ -71,8 +71,11 @@ type Divergence struct {
 // Summary returns the part of d that is stored in the metadata.
 func (d Divergence) Summary() messages.Divergence {
 	return messages.Divergence{
-		TargetStart: d.Start, TargetEnd: d.End, DivergedAt: max(min(d.At, d.limit), d.onceCopied), SaveFrom: d.SaveFrom,
-		CopyFrom: d.prefix.end,
+		TargetStart: d.Start,
+		TargetEnd:   d.End,
+		DivergedAt:  max(min(d.At, d.limit), d.onceCopied),
+		SaveFrom:    d.SaveFrom,
+		CopyFrom:    d.prefix.end,
 	}
 }
 
@@ -102,12 +105,14 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica
 		leftOutBelow: messages.NoOffset,
 		rewound:      adopted.Rewound,
 	}
+
 	a.compacted = a.compacted || adopted.Compacted
 	a.knowsFedEpoch = a.FedEpoch != messages.NoEpoch || adopted.ByReturn
 	a.KeepBelow = adopted.KeepBelow.At(host.Partition)
 	if adopted.HandedOver && !adopted.SourceLacks {
 		a.leftOutBelow = t.StartOffsets.At(host.Partition)
 	}
+
 	if int(host.Partition) < len(adopted.CopiedEnds) {
 		a.copied = adopted.CopiedEnds[host.Partition]
 	}
@@ -177,6 +182,7 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 	if err != nil || host.Start == host.End {
 		return err
 	}
+
 	shared := HostLog{Start: max(host.Start, a.Log.Start), Read: host.Read}
 	common, err := shared.search(limit, func(h batch.Header) (bool, error) {
 		same, err := a.isIdentical(local, h)
@@ -186,18 +192,21 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 		a.Replaced = "no batch in common is left"
 		return err
 	}
+
 	a.At = common.end
 	a.Related = true
 	lost, err := a.hasLost(local, host)
+	lacksRewoundRecords := a.rewound && host.Start > a.Log.Start
 	switch {
 	case a.compacted: // either cleaner may have removed a record in favor of one that the other log lacks
 		a.Replaced = "it is compacted"
-	case lost || (a.rewound && host.Start > a.Log.Start) || a.isNeededBelow(host.Start, groups):
+	case lost, lacksRewoundRecords, a.isNeededBelow(host.Start, groups):
 		a.Replaced = "the target has deleted records that are still needed"
 	default:
 		a.prefix.end = common.end
 		a.prefix.last = common.last
 	}
+
 	if a.Replaced == "" || host.Start >= a.OlderEnd() {
 		a.SaveFrom = a.At
 	}
@@ -220,12 +229,16 @@ func (a *Adoption) With(local LocalReader, host HostLog, groups []kraft.Group) (
 // the host never had them.
 func (a *Adoption) isBehind(local LocalReader) (bool, error) {
 	next := max(a.End, a.Log.Start)
-	if !a.knowsFedEpoch || next >= a.Log.End || (a.At < a.End && a.End > a.Log.Start) {
+	hasOwnTail := a.At < a.End && a.End > a.Log.Start
+	if !a.knowsFedEpoch || next >= a.Log.End || hasOwnTail {
 		return false, nil
 	}
+
 	b, err := local(next)
 	h, _ := batch.ParseHeader(b)
-	return len(b) > 0 && h.LeaderEpoch <= a.FedEpoch && !h.IsControl() && !h.BeginsJump(), err
+	wasMirrored := len(b) > 0 && h.LeaderEpoch <= a.FedEpoch
+	mayBeFromFailover := h.IsControl() || h.BeginsJump()
+	return wasMirrored && !mayBeFromFailover, err
 }
 
 // OlderEnd returns the offset below which the host may have records that the source has never had. a.Divergence must be
@@ -245,6 +258,7 @@ func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 	if a.Log.Start >= host.End { // a log that is being purged could lose an offset while it is searched
 		return host.End, nil
 	}
+
 	ours := HostLog{
 		Start: a.Log.Start,
 		End:   a.Log.End,
@@ -256,19 +270,23 @@ func (a *Adoption) searchLimit(local LocalReader, host HostLog) (int64, error) {
 		})
 		return min(fed.end, host.End), err
 	}
+
 	// The first record that was produced to the source, and not copied, is at the start of one of the source's leader
 	// epochs.
 	epochs, err := ours.epochs()
 	for _, e := range epochs {
-		if err != nil || e.Start <= max(host.Start, ours.Start) || e.Start >= host.End {
+		beginsInBothLogs := max(host.Start, ours.Start) < e.Start && e.Start < host.End
+		if err != nil || !beginsInBothLogs {
 			continue
 		}
+
 		var theirs batch.Header
 		var same bool
 		if theirs, err = host.header(e.Start); err == nil {
 			same, err = a.isIdentical(local, theirs)
 		}
-		if !same && (!a.compacted || theirs.BaseOffset <= e.Start) {
+		wasCompactedAway := a.compacted && theirs.BaseOffset > e.Start
+		if !same && !wasCompactedAway {
 			return e.Start, err
 		}
 	}
@@ -281,13 +299,16 @@ func (a *Adoption) isIdentical(local LocalReader, theirs batch.Header) (bool, er
 	if theirs.LastOffset() < a.Log.Start || theirs.LastOffset() >= a.Log.End {
 		return false, nil
 	}
+
 	b, err := local(max(theirs.BaseOffset, a.Log.Start))
 	if err != nil || len(b) == 0 {
 		return false, err
 	}
+
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
-	return ours == theirs || (a.compacted && ours.ProducerID >= 0 && fetch.SameBeforeCompaction(ours, theirs)), err
+	differsByCompaction := a.compacted && ours.ProducerID >= 0 && fetch.SameBeforeCompaction(ours, theirs)
+	return ours == theirs || differsByCompaction, err
 }
 
 func (a *Adoption) isNeededBelow(start int64, groups []kraft.Group) bool {
@@ -314,6 +335,7 @@ func (host HostLog) epochs() (epochs []messages.EpochStart, _ error) {
 		if err != nil {
 			return nil, err
 		}
+
 		epochs = append(epochs, messages.EpochStart{Epoch: first.LeaderEpoch, Start: host.Start})
 		host.Start = same.end
 	}
@@ -335,12 +357,14 @@ func (s step) askToAdopt(log Log, host int32) (PartitionState, error) {
 	if log.Err != nil || (log.CompleteAt == 0 && !log.Final) {
 		return PartitionWaiting, log.Err
 	}
+
 	if a := &s.requests.adopt; len(a.Partitions) < adoptionsAtOnce {
-		next := NewAdoption(s.topic.LocalTopic, *s.topic.adopted, s.now.ReplicaOn(host), log, s.Now)
+		next := NewAdoption(s.topic.LocalTopic, *s.topic.adopted, s.there.ReplicaOn(host), log, s.Now)
 		if next.compacted {
 			next.Stored.EarlierEpochs = s.stored().EarlierEpochs
 		}
-		a.Partitions, a.KeepsOffsets = append(a.Partitions, next), s.isReturn()
+		a.Partitions = append(a.Partitions, next)
+		a.KeepsOffsets = s.isReturn()
 	}
 	return PartitionAdopting, s.part.compareErr
 }
@@ -349,13 +373,15 @@ func (p *pass) adopt(a *Adopt) {
 	if len(a.Partitions) == 0 || !p.isFree(laneAdopt) {
 		return
 	}
+
 	parts := make([]*partition, len(a.Partitions))
 	epochs := make([]int32, len(a.Partitions))
 	for i, found := range a.Partitions {
-		now := p.View.Partitions[found.Host.TopicPartition]
-		parts[i] = p.partition(now)
-		epochs[i] = now.LeaderEpoch
+		there := p.View.Partitions[found.Host.TopicPartition]
+		parts[i] = p.partition(there)
+		epochs[i] = there.LeaderEpoch
 	}
+
 	p.start(laneAdopt, a, func(time.Time) {
 		for i, found := range a.Partitions {
 			part := parts[i]
@@ -385,8 +411,10 @@ func (t topic) kept() map[string]string {
 // before any adopted log has changed. That is allowed only if the topic's applications have not moved away from the
 // target.
 func (p *pass) isGivenBack(t topic) bool {
-	wasInUse := t.adopted != nil && !t.adopted.HandedOver && !t.adopted.WasLocked
-	wasInUse = wasInUse && !t.stored.Taken
+	if t.adopted == nil {
+		return false
+	}
+	wasInUse := !t.adopted.HandedOver && !t.adopted.WasLocked && !t.stored.Taken
 	isRemoved := !p.isReturn() && !p.Stored.Feeds() && t.stored.Stage == messages.TargetFed
 	return wasInUse && isRemoved && !p.adoption.truncates
 }

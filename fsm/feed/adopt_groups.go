@@ -47,10 +47,12 @@ func (local localOffsets) safeOffset(
 	if offsets == nil {
 		return d.DivergedAt
 	}
+
 	safe := offsets[tp.Partition]
 	if m.happened {
 		safe = min(safe, m.offsets[group][tp.Partition])
 	}
+
 	start := d.TargetStart
 	if d.CopyFrom < start { // the target gets back records that it has deleted
 		start = min(start, localStart)
@@ -67,6 +69,7 @@ func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
 			partitions[p.Host.TopicPartition] = p
 		}
 	}
+
 	index := indexOffsets(local)
 	for _, g := range theirs {
 		var offsets []kraft.GroupOffset
@@ -81,6 +84,7 @@ func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
 				offsets = append(offsets, o)
 			}
 		}
+
 		if len(offsets) > 0 && !g.Active {
 			lowered = append(lowered, withOffsets(g, offsets))
 		}
@@ -110,6 +114,7 @@ func (p *pass) watchEarlierGroups() {
 	if !p.adoption.truncates || !p.live || p.promoted {
 		return
 	}
+
 	if e.read != nil {
 		if p.isIdle(laneGroups) {
 			p.judgeEarlierGroups(e.read)
@@ -117,6 +122,7 @@ func (p *pass) watchEarlierGroups() {
 		}
 		return
 	}
+
 	isFirst := !e.checked && len(p.adoption.topics) == 0
 	if (p.Now.Before(e.nextAt) && !isFirst) || !p.isIdle(laneEarlierGroups) {
 		return
@@ -135,10 +141,12 @@ func (t topic) isAdoptedAndFed() bool { return t.adopted != nil && t.state == To
 func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 	e := &p.earlier
 	*e = earlierGroups{nextAt: e.nextAt, checked: len(p.adoption.topics) == 0}
+
 	hasRemoved := false
 	for _, stored := range p.Stored.Partitions {
 		hasRemoved = hasRemoved || stored.DivergedAt < stored.TargetEnd
 	}
+
 	local := indexOffsets(read.Local)
 	var lowered []kraft.Group
 	for _, g := range read.Theirs {
@@ -149,21 +157,24 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 			if !isAdopted || !t.isAdoptedAndFed() || o.Offset > stored.TargetEnd { // such an offset was committed later
 				continue
 			}
+
+			localStart := p.logs.Of[o.TopicPartition].Start
 			isOwn := local[o.Topic][g.Name] == nil
-			maySkip := o.Offset > p.logs.Of[o.TopicPartition].Start && (hasRemoved || !t.adopted.HandedOver)
+			maySkip := o.Offset > localStart && (hasRemoved || !t.adopted.HandedOver)
 			if isOwn && maySkip {
 				e.own = append(e.own, g.Name)
 				e.isRisk = e.isRisk || (hasRemoved && !t.adopted.HandedOver)
 			}
+
 			isEarlier := isOwn || p.awaitsOffsets(t)
 			moved := move{t.adopted.HandedOver, t.OffsetsAtMove}
-			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved,
-				p.logs.Of[o.TopicPartition].Start)
+			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved, localStart)
 			if isEarlier && o.Offset > safe {
 				o.Offset = safe
 				offsets = append(offsets, o)
 			}
 		}
+
 		switch {
 		case len(offsets) == 0:
 		case g.Active:
@@ -172,6 +183,7 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 			lowered = append(lowered, withOffsets(g, offsets))
 		}
 	}
+
 	e.own = slices.Compact(e.own)
 	if len(lowered) > 0 {
 		p.commit(lowered, func(string, error) {}) // the next comparison finds what has failed
@@ -181,7 +193,7 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 // awaitsOffsets reports whether no sync cycle has begun to replace the group offsets of an adopted topic.
 func (p *pass) awaitsOffsets(t topic) bool { return !p.cycles.hasCommitted && p.lacksFirstCycle(t) }
 
-func (p *pass) describeEarlierGroups() []protection.Finding {
+func (p reporter) describeEarlierGroups() []protection.Finding {
 	e := &p.earlier
 	// A sync cycle reports the groups that the source has too.
 	active := slices.DeleteFunc(slices.Clone(e.active), func(name string) bool {
@@ -189,15 +201,18 @@ func (p *pass) describeEarlierGroups() []protection.Finding {
 	})
 	return slices.DeleteFunc([]protection.Finding{
 		{
-			Kind: protection.KindTargetGroups, Risk: true, Groups: active,
+			Kind:   protection.KindTargetGroups,
+			Risk:   true,
+			Groups: active,
 			Text: "members run on the target, so the offsets there cannot move back, and consumers would skip work; " +
 				"stop the members",
 		},
 		{
-			Kind: protection.KindTargetOwnOffsets, Risk: e.isRisk, Groups: e.own,
+			Kind:   protection.KindTargetOwnOffsets,
+			Risk:   e.isRisk,
+			Groups: e.own,
 			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there " +
-				"whose results are gone; " +
-				"unless it has other topics there, run kagami group delete against the target",
+				"whose results are gone; unless it has other topics there, run kagami group delete against the target",
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }

@@ -54,36 +54,40 @@ type catchUp struct {
 // awaitUsableCopy stores the moment at which this cluster has caught up with all adopted topics. It does not need the
 // target, so that the status names the right copy while the target is down.
 func (p *pass) awaitUsableCopy() {
-	if p.isReturn() || len(p.Stored.Adopted) == 0 {
+	if len(p.Stored.Adopted) == 0 {
 		return
 	}
+
 	p.findAdopting()
 	if !p.adoption.catchesUp {
 		return
 	}
+
 	c := &p.catchUp
 	interval := syncsInterval
 	// Progress topics and group offsets wait for the other records, so those are named first.
-	c.behind = p.adoptingThat(func(t topic) bool { return p.lacksRecords(t, false) })
+	c.behind = p.adoption.namesThat(func(t topic) bool { return p.logs.lacksRecords(t, false) })
 	if len(c.behind) == 0 {
-		c.behind = p.adoptingThat(p.isIncomplete)
+		c.behind = p.adoption.namesThat(p.logs.isIncomplete)
 	}
+
 	switch {
 	case len(c.behind) > 0:
 		c.incompleteAt = p.Now
 		interval = readBackInterval
-	case c.syncsAt.IsZero():
+	case c.syncsAt.IsZero(): // the coordinator has yet to be asked
 	case !p.logs.Began.After(c.syncsAt): // the logs must be read after the offsets that they are to cover
 		return
 	default:
-		c.behind = p.adoptingThat(p.isUnusable)
+		c.behind = p.adoption.namesThat(func(t topic) bool { return c.isUnusable(t, p.logs) })
 		if len(c.behind) == 0 {
 			p.store(messages.ChangeTarget{CaughtUp: true})
 			return
 		}
 	}
+
 	if p.Now.Sub(c.syncsAt) >= interval && p.isIdle(laneAdopt) {
-		p.readSyncs()
+		c.readSyncs(&p.agenda)
 	}
 }
 
@@ -95,6 +99,7 @@ func (p *pass) findAdopting() {
 		}
 	}
 	a.catchesUp = len(a.topics) > 0 && !p.Stored.CaughtUp
+
 	for tp := range p.Stored.Partitions {
 		if p.Stored.Adoption(tp.Topic, p.Stored.Named(tp.Topic).TargetID) != nil {
 			a.truncates = true
@@ -103,9 +108,9 @@ func (p *pass) findAdopting() {
 	}
 }
 
-// adoptingThat returns the names of the matching topics that are being adopted, unless they are about to be deleted.
-func (p *pass) adoptingThat(match func(topic) bool) (names []string) {
-	for _, t := range p.adoption.topics {
+// namesThat returns the names of the matching topics that are being adopted, unless they are about to be deleted.
+func (a *adoptionPhase) namesThat(match func(topic) bool) (names []string) {
+	for _, t := range a.topics {
 		if !t.Quarantined && match(topic{LocalTopic: t}) {
 			names = append(names, t.Name)
 		}
@@ -115,16 +120,16 @@ func (p *pass) adoptingThat(match func(topic) bool) (names []string) {
 
 // isIncomplete reports whether a topic is known not to have caught up with the source yet, or was stopped before it
 // had.
-func (p *pass) isIncomplete(t topic) bool {
+func (l *Logs) isIncomplete(t topic) bool {
 	isPending := t.ConfigsPending || t.OffsetsPending
-	return !t.Mirrored || isPending || p.lacksRecords(t, true)
+	return !t.Mirrored || isPending || l.lacksRecords(t, true)
 }
 
 // lacksRecords reports whether a log of a topic is known never to have caught up. Those of progress topics count only
 // withProgress.
-func (p *pass) lacksRecords(t topic, withProgress bool) bool {
+func (l *Logs) lacksRecords(t topic, withProgress bool) bool {
 	for tp := range t.partitions {
-		if log, read := p.logs.Of[tp]; read && log.CompleteAt == 0 {
+		if log, read := l.Of[tp]; read && log.CompleteAt == 0 {
 			return withProgress || !log.Progress
 		}
 	}
@@ -133,10 +138,9 @@ func (p *pass) lacksRecords(t topic, withProgress bool) bool {
 
 // isUnusable reports whether a topic that has caught up once does not yet fit the group offsets and the other topics.
 // A partition in its first copy holds no progress back, so progress from that time may be ahead of its results.
-func (p *pass) isUnusable(t topic) bool {
-	c := &p.catchUp
+func (c *catchUp) isUnusable(t topic, logs *Logs) bool {
 	for tp := range t.partitions {
-		log, read := p.logs.Of[tp]
+		log, read := logs.Of[tp]
 		if !read || log.Err != nil || log.Frozen {
 			return true
 		}
@@ -146,6 +150,7 @@ func (p *pass) isUnusable(t topic) bool {
 			return true
 		}
 	}
+
 	if c.incompleteAt.IsZero() { // this cluster has been the standby, and its source may be gone
 		return false
 	}
@@ -155,10 +160,9 @@ func (p *pass) isUnusable(t topic) bool {
 	return c.syncs.OffsetsAt.Before(c.incompleteAt)
 }
 
-func (p *pass) readSyncs() {
-	c := &p.catchUp
+func (c *catchUp) readSyncs(work *agenda) {
 	a := &ReadSyncs{GroupsOf: c.behind}
-	p.start(laneAdopt, a, func(now time.Time) {
+	work.start(laneAdopt, a, func(now time.Time) {
 		if a.Err != nil {
 			return
 		}
@@ -178,12 +182,14 @@ func (p *pass) observeAdoption() {
 	if len(a.topics) == 0 {
 		return
 	}
+
 	a.mustWait = a.catchesUp || p.originals.known == nil
 	for t := range p.topicsThat(func(t topic) bool { return t.adopted != nil && t.isFollowed() }) {
 		a.mustWait = a.mustWait || p.originals.known[t.there.ID].Unchanged
 		if t.Quarantined {
 			continue
 		}
+
 		for n := range t.adopted.Partitions {
 			part := p.partition(p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}])
 			if part.adopted != nil {
@@ -215,15 +221,15 @@ func (s step) awaitsOtherAdoptions() bool {
 
 // lacksFirstCycle reports whether an adopted topic has never been complete since it was locked.
 func (p *pass) lacksFirstCycle(t topic) bool {
-	isMarked := p.originals.known != nil && p.originals.known[t.there.ID].CompleteAt == 0
-	return t.adopted != nil && isMarked && p.completeAt(t) == 0
+	return t.adopted != nil && p.originals.marksIncomplete(t) && p.completeAt(t) == 0
 }
 
 // remaining returns [Status].Remaining.
-func (p *pass) remaining() (r protection.Remaining) {
+func (p reporter) remaining() (r protection.Remaining) {
 	if !p.Stored.CaughtUp {
 		return r
 	}
+
 	for _, local := range p.Topics {
 		t := p.topic(local.Name)
 		t.LocalTopic = local // there may not have been a view yet
@@ -231,6 +237,7 @@ func (p *pass) remaining() (r protection.Remaining) {
 		if !isCopying && !p.Stored.IsAdopting(p.Stored.Named(t.Name)) {
 			continue
 		}
+
 		for tp := range t.partitions {
 			log := p.logs.Of[tp]
 			has := max(log.Start, p.Stored.Partitions[tp].CopyFrom)
@@ -244,12 +251,13 @@ func (p *pass) remaining() (r protection.Remaining) {
 	return r
 }
 
-// describeCatchUp names the topics that hold back the adoption of others, and says what leaving them out would split.
-func (p *pass) describeCatchUp() []protection.Finding {
-	c := &p.catchUp
-	if !p.adoption.catchesUp || len(c.behind) == 0 || len(c.behind) == len(p.adoption.topics) {
+// findings names the topics that hold back the adoption of others, and says what leaving them out would split.
+func (c *catchUp) findings(adoption adoptionPhase) []protection.Finding {
+	holdsOthersBack := len(c.behind) > 0 && len(c.behind) != len(adoption.topics)
+	if !adoption.catchesUp || !holdsOthersBack {
 		return nil
 	}
+
 	fix := "To go on without a topic while the source is running, add it to " + config.MirrorTopicsExclude +
 		" and delete Kagami's copy with kagami topic delete. It then has no standby, and stays locked on the target. " +
 		"After a move, a group that writes to it skips that work."
@@ -260,8 +268,11 @@ func (p *pass) describeCatchUp() []protection.Finding {
 		fix += " Its transactions would be split from these topics, which may share them: " +
 			messages.ShortList(shared) + "."
 	}
+
 	return []protection.Finding{{
-		Kind: protection.KindTargetAdopting, Topics: c.behind, Fix: fix,
+		Kind:   protection.KindTargetAdopting,
+		Topics: c.behind,
+		Fix:    fix,
 		Text: "not caught up here yet, which holds back the adoption of the other topics; " +
 			"kagami check says how to leave a topic out",
 	}}
@@ -269,10 +280,7 @@ func (p *pass) describeCatchUp() []protection.Finding {
 
 // sharingTransactions returns the other topics that may share transactions with those that are behind.
 func (c *catchUp) sharingTransactions() (shared []string) {
-	isBehind := func(name string) bool {
-		_, found := slices.BinarySearch(c.behind, name)
-		return found
-	}
+	isBehind := func(name string) bool { return contains(c.behind, name) }
 	for _, set := range slices.Concat(c.syncs.Sets, [][]string{c.syncs.WithoutPoint}) {
 		if slices.ContainsFunc(set, isBehind) {
 			shared = append(shared, set...)

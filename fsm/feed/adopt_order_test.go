@@ -133,11 +133,10 @@ func TestCopyIsNotUsableUntilItsOffsetsFitItsRecords(t *testing.T) {
 		"offsets ahead of the records":   {time.Time{}, at(5), at(11), false},
 		"a standby whose source is gone": {time.Time{}, at(5), time.Time{}, true},
 	} {
-		p := &pass{Feed: New()}
-		p.catchUp = catchUp{incompleteAt: row.incompleteAt, syncs: Syncs{OffsetsAt: row.offsetsAt}}
-		p.logs.Of = map[messages.TopicPartition]Log{input: {LocalLog: LocalLog{CompleteAt: row.recordsAt.UnixMilli()}}}
+		c := catchUp{incompleteAt: row.incompleteAt, syncs: Syncs{OffsetsAt: row.offsetsAt}}
+		logs := map[messages.TopicPartition]Log{input: {LocalLog: LocalLog{CompleteAt: row.recordsAt.UnixMilli()}}}
 		local := LocalTopic{PlannedTopic: messages.PlannedTopic{Name: input.Topic, Partitions: 1}}
-		require.Equal(t, row.usable, !p.isUnusable(topic{LocalTopic: local}), name)
+		require.Equal(t, row.usable, !c.isUnusable(topic{LocalTopic: local}, &Logs{Of: logs}), name)
 	}
 }
 

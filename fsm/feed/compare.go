@@ -45,9 +45,10 @@ func (p *pass) comparison(t topic, stored messages.TargetPartition, log Log) Com
 func newComparison(configs map[string]string, stored messages.TargetPartition, log Log, now time.Time) Comparison {
 	c := Comparison{Stored: stored, Log: log, keptSince: math.MaxInt64}
 	c.compacted = slices.Contains(messages.ParseList(configs[config.CleanupPolicy]), "compact")
+
 	retention, err := strconv.ParseInt(configs[config.RetentionMs], 10, 64)
 	switch {
-	case err != nil || c.compacted || configs[config.RetentionBytes] != "-1":
+	case err != nil || c.compacted || configs[config.RetentionBytes] != "-1": // a record of any age may be gone
 	case retention < 0:
 		c.keptSince = 0
 	default:
@@ -87,9 +88,13 @@ func (c Comparison) hasLost(local LocalReader, host HostLog) (bool, error) {
 	if host.Start <= c.Log.Start {
 		return false, nil
 	}
+
 	b, err := local(host.Start - 1)
+	if err != nil || len(b) == 0 {
+		return false, err
+	}
 	h, _ := batch.ParseHeader(b)
-	return err == nil && len(b) > 0 && h.BaseOffset < host.Start && h.MaxTimestamp >= c.keptSince, err
+	return h.BaseOffset < host.Start && h.MaxTimestamp >= c.keptSince, nil
 }
 
 // has reports whether the local log contains a given batch of the target, or may have removed it by retention or
@@ -98,15 +103,18 @@ func (c Comparison) has(local LocalReader, theirs batch.Header) (bool, error) {
 	if theirs.LastOffset() < c.Log.Start || theirs.LastOffset() >= c.Log.End {
 		return theirs.LastOffset() < c.Log.Start, nil
 	}
+
 	b, err := local(max(theirs.BaseOffset, c.Log.Start))
 	if err != nil || len(b) == 0 {
 		return c.compacted, err
 	}
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
+
 	same := ours.BaseOffset == theirs.BaseOffset && ours.CRC == theirs.CRC
-	return same || (c.compacted &&
-		(ours.BaseOffset-ours.Hole() > theirs.LastOffset() || fetch.SameBeforeCompaction(ours, theirs))), err
+	isGoneHere := ours.BaseOffset-ours.Hole() > theirs.LastOffset()
+	differsByCompaction := c.compacted && (isGoneHere || fetch.SameBeforeCompaction(ours, theirs))
+	return same || differsByCompaction, err
 }
 
 // StillHas reports whether the local log begins with p.
@@ -130,6 +138,7 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 	if err != nil {
 		return Prefix{}, err
 	}
+
 	// A batch whose offset the lineage has given to a later epoch is removed, even if the local log has an equal batch.
 	keeps := func(h batch.Header) (bool, error) {
 		if IsReplaced(c.Stored.Lineage, h.LeaderEpoch, h.BaseOffset) {
@@ -147,10 +156,12 @@ func (c Comparison) commonPrefix(local LocalReader, host HostLog) (Prefix, error
 			return Prefix{}, err
 		}
 	}
+
 	// A compacted log that has diverged is copied again in full, because the target's cleaner may have removed a record
 	// in favor of one that is now truncated.
-	if diverged := common.end < copied.end; (diverged && (c.compacted || common.last == nil)) ||
-		common.end > c.Log.End {
+	diverged := common.end < copied.end
+	keepsNothing := diverged && (c.compacted || common.last == nil)
+	if keepsNothing || common.end > c.Log.End {
 		common = Prefix{refills: common.last != nil}
 	}
 	common.generation = c.Log.Generation
@@ -168,6 +179,7 @@ func (host HostLog) search(end int64, match func(batch.Header) (bool, error)) (P
 		if err != nil {
 			return found, err
 		}
+
 		switch matches, err := match(h); {
 		case err != nil:
 			return found, err
@@ -196,6 +208,7 @@ func (host HostLog) checkOnlyMarkers(offset int64) error {
 		if err != nil {
 			return err
 		}
+
 		from := offset
 		for h, _, rest, err := batch.Next(batches); err == nil; h, _, rest, err = batch.Next(rest) {
 			if !h.IsControl() {

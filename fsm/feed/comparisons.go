@@ -20,10 +20,15 @@ func (s step) askToCompare(log Log, hosts []int32) (PartitionState, error) {
 	if s.topic.adopted != nil && len(s.stored().Lineage) == 0 {
 		return s.askToAdopt(log, hosts[0])
 	}
+
 	if s.isIdle(laneCompare) {
-		c := &HostComparison{Comparison: s.comparison(s.topic, s.stored(), log), part: s.part, epoch: s.now.LeaderEpoch}
+		c := &HostComparison{
+			Comparison: s.comparison(s.topic, s.stored(), log),
+			part:       s.part,
+			epoch:      s.there.LeaderEpoch,
+		}
 		for _, id := range hosts {
-			c.Hosts = append(c.Hosts, s.now.ReplicaOn(id))
+			c.Hosts = append(c.Hosts, s.there.ReplicaOn(id))
 		}
 		s.compare.Partitions = append(s.compare.Partitions, c)
 	}
@@ -56,6 +61,7 @@ func (p *pass) startComparisons(compare *Compare, prefixes *CheckPrefixes) {
 			}
 		})
 	}
+
 	if len(prefixes.Partitions) > 0 {
 		slices.SortStableFunc(prefixes.Partitions, func(a, b *PrefixCheck) int { return byLastAttempt(a.part, b.part) })
 		p.start(lanePrefixes, prefixes, func(now time.Time) {
@@ -88,11 +94,13 @@ func (c *HostComparison) apply(patient bool) (err error) {
 		err = cmp.Or(err, found.Err)
 		part.hasOwnRecords = part.hasOwnRecords || errors.Is(found.Err, errOwnRecords)
 	}
+
 	found := slices.DeleteFunc(c.Found, func(c Compared) bool { return c.Err != nil })
 	awaitsHost := err != nil && patient
 	if len(found) == 0 || part.hasOwnRecords || awaitsHost {
 		return err
 	}
+
 	longest := slices.MaxFunc(found, func(a, b Compared) int { return cmp.Compare(a.Prefix.end, b.Prefix.end) })
 	part.prefix = &longest.Prefix
 	part.hostEnd = longest.End
@@ -104,7 +112,7 @@ func (c *HostComparison) apply(patient bool) (err error) {
 
 func (c *PrefixCheck) apply() {
 	switch part := c.part; {
-	case c.Err != nil || part.prefix != c.Prefix:
+	case c.Err != nil, part.prefix != c.Prefix: // the result says nothing about the present prefix
 	case c.Intact:
 		part.prefix = &Prefix{end: c.Prefix.end, last: c.Prefix.last, generation: c.Log.Generation}
 	default:

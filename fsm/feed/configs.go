@@ -29,6 +29,7 @@ func (p *pass) syncConfigs() {
 			}
 		}
 		p.withhold(t, endangersRecords(t.there, differences))
+
 		if t.state == TopicReleasing || p.isGivenBack(t) { // see unlockTopics
 			continue
 		}
@@ -38,6 +39,7 @@ func (p *pass) syncConfigs() {
 				"stop the tools that manage the topic there"))
 		}
 	}
+
 	f := p.Feed
 	if len(a.Locks)+len(a.Others) > 0 && p.isFree(laneConfigs) {
 		p.start(laneConfigs, a, func(time.Time) { f.dropUnsupported(&a.Outcome) })
@@ -57,6 +59,7 @@ func (p *pass) nextConfigs(t topic, differences map[string]*string) map[string]*
 	case len(differences) == 0 || !messages.HasRetentionHold(t.there.Configs):
 		return differences
 	}
+
 	others := maps.Clone(differences)
 	maps.DeleteFunc(others, func(key string, _ *string) bool { return isHoldKey(key) })
 	if !p.hasCaughtUp(t) || len(others) > 0 {

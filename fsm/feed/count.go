@@ -35,15 +35,18 @@ func (a *Adoption) Count(local LocalReader, host HostLog, uncommitted Uncommitte
 	if a.Keeps() {
 		sendFrom = a.At
 	}
+
 	older, err := host.count(a.Start, a.OlderEnd())
 	if err != nil {
 		return Counts{}, err
 	}
 	counts := Counts{Older: older.records, ToSend: countOffsets(sendFrom, a.Log.End, local)}
+
 	counts.Own, err = a.countOwn(host, uncommitted)
 	if err != nil || counts.Own == 0 {
 		return counts, err
 	}
+
 	last, err := host.header(a.End - 1)
 	counts.NewestAt = max(0, last.MaxTimestamp)
 	return counts, err
@@ -55,10 +58,12 @@ func (a *Adoption) countOwn(host HostLog, uncommitted Uncommitted) (int64, error
 	if err != nil || a.CopiedEnd() == a.Start || len(tail.committers) == 0 {
 		return tail.records, err
 	}
+
 	firstOffsets, err := uncommitted()
 	if err != nil {
 		return 0, err
 	}
+
 	from := a.CopiedEnd()
 	for producer, first := range firstOffsets {
 		if tail.committers[producer] {
@@ -108,6 +113,7 @@ func (host HostLog) count(from, to int64) (contents, error) {
 		if from >= to || hasReadEnough {
 			break
 		}
+
 		batches, err := host.Read(from, countBytes)
 		if err != nil {
 			return count, err

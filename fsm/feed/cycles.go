@@ -101,9 +101,8 @@ func (g *cycles) noteCut(tp messages.TopicPartition, offset int64) {
 
 // topic returns the topic with a name, or the zero value.
 func (f *Feed) topic(name string) topic {
-	if at, found := slices.BinarySearchFunc(f.topics, name, func(t topic, name string) int {
-		return cmp.Compare(t.Name, name)
-	}); found {
+	byName := func(t topic, name string) int { return cmp.Compare(t.Name, name) }
+	if at, found := slices.BinarySearchFunc(f.topics, name, byName); found {
 		return f.topics[at]
 	}
 	return topic{}
@@ -122,33 +121,47 @@ func (p *pass) stepCycle() {
 		return
 	}
 	p.note("", g.err)
+
 	// A sync cycle from before an adoption would have a partial copy as its goal, and outdated offsets of the target.
 	if g.current == nil && !p.Now.Before(g.nextAt) && len(p.adoption.topics) == 0 {
-		g.current, g.nextAt = &cycle{}, p.Now.Add(cycleInterval)
+		g.current = &cycle{}
+		g.nextAt = p.Now.Add(cycleInterval)
 	}
 	if g.mustLower && p.isIdle(laneGroups) {
 		p.lowerTruncated()
 	}
+
 	r := g.current
 	if r == nil {
 		return
 	}
-	if r.before == nil && p.covers(r) {
-		r.before = p.logs
+	cyclePass{pass: p, cycle: r}.advance()
+}
+
+// cyclePass is the work on one sync cycle in a decision.
+type cyclePass struct {
+	*pass
+	cycle *cycle
+}
+
+func (p cyclePass) advance() {
+	if p.cycle.before == nil && p.covers() {
+		p.cycle.before = p.logs
 	}
-	if r.step == cycleCopying {
-		p.awaitCopy(r)
+	if p.cycle.step == cycleCopying {
+		p.awaitCopy()
 	}
-	if g.current != r || !p.isIdle(laneGroups) {
+
+	if p.cycles.current != p.cycle || !p.isIdle(laneGroups) {
 		return
 	}
-	switch r.step {
+	switch p.cycle.step {
 	case cycleReading:
-		p.readGroups(r)
+		p.readGroups()
 	case cycleSurveying:
-		p.surveyGroups(r)
+		p.surveyGroups()
 	case cycleCommitting:
-		p.commitGroups(r)
+		p.commitGroups()
 	case cycleCopying, cycleComplete:
 	}
 }
@@ -161,52 +174,59 @@ func (g *cycles) abandon(r *cycle, err error) {
 	}
 }
 
-func (p *pass) readGroups(r *cycle) {
+func (p cyclePass) readGroups() {
 	g := &p.cycles
-	a := &ReadGroups{Topics: namesOf(p.topicsThat(r.includes))}
-	r.unsynced = map[string]bool{}
-	for t := range p.topicsThat(r.includes) {
-		r.unsynced[t.Name] = t.OffsetsPending
-		a.AskSynced = a.AskSynced || (r.final == nil && p.originals.known[t.there.ID].CompleteAt == 0)
+	a := &ReadGroups{Topics: namesOf(p.topicsThat(p.cycle.includes))}
+	p.cycle.unsynced = map[string]bool{}
+	for t := range p.topicsThat(p.cycle.includes) {
+		p.cycle.unsynced[t.Name] = t.OffsetsPending
+		wasNeverComplete := p.originals.known[t.there.ID].CompleteAt == 0
+		if p.cycle.final == nil && wasNeverComplete {
+			a.AskSynced = true
+		}
 	}
+
 	shareGroups := p.View.ShareGroups
 	p.start(laneGroups, a, func(now time.Time) {
 		if a.Err != nil {
-			g.abandon(r, a.Err)
+			g.abandon(p.cycle, a.Err)
 			return
 		}
-		for name := range r.unsynced {
-			r.unsynced[name] = r.unsynced[name] || (a.AskSynced && !a.Synced)
+
+		for name := range p.cycle.unsynced {
+			p.cycle.unsynced[name] = p.cycle.unsynced[name] || (a.AskSynced && !a.Synced)
 		}
-		r.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool {
+		p.cycle.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool {
 			return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup
 		})
-		r.step = cycleSurveying
-		r.readAt = now
-		if len(r.groups) == 0 {
-			r.step = cycleCopying
+		p.cycle.step = cycleSurveying
+		p.cycle.readAt = now
+		if len(p.cycle.groups) == 0 {
+			p.cycle.step = cycleCopying
 			g.pending = nil
 		}
 	})
 }
 
-func (p *pass) surveyGroups(r *cycle) {
+func (p cyclePass) surveyGroups() {
 	g := &p.cycles
 	a := &SurveyGroups{}
-	if r.final != nil || p.Now.Sub(g.readBackAt) >= readBackInterval {
-		a.ReadBack = r.groups
+	if p.cycle.final != nil || p.Now.Sub(g.readBackAt) >= readBackInterval {
+		a.ReadBack = p.cycle.groups
 	}
+
 	p.start(laneGroups, a, func(now time.Time) {
-		r.step = cycleCopying
-		r.active = a.Active
+		p.cycle.step = cycleCopying
+		p.cycle.active = a.Active
 		if a.Err != nil {
-			r.err = fmt.Errorf("list the target's groups: %w", a.Err)
-			g.err = r.err
+			p.cycle.err = fmt.Errorf("list the target's groups: %w", a.Err)
+			g.err = p.cycle.err
 			return
 		}
 		if a.ReadBack == nil {
 			return
 		}
+
 		g.onTarget = map[string]kraft.Group{}
 		g.readBackAt = now
 		g.mustLower = len(g.cuts) > 0
@@ -222,11 +242,11 @@ func (p *pass) surveyGroups(r *cycle) {
 // covers reports whether the latest reading of the logs has current values for every partition of a sync cycle. An
 // ordinary sync cycle is also blocked while the target lacks a topic or has a promoted one, because any group may have
 // written its results to that topic.
-func (p *pass) covers(r *cycle) bool {
-	if r.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
+func (p cyclePass) covers() bool {
+	if p.cycle.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
 		return false
 	}
-	for t := range p.topicsThat(r.includes) {
+	for t := range p.topicsThat(p.cycle.includes) {
 		for tp := range t.partitions {
 			if log, read := p.logs.Of[tp]; !read || log.Err != nil || log.Frozen {
 				return false
@@ -237,39 +257,42 @@ func (p *pass) covers(r *cycle) bool {
 }
 
 // awaitCopy sets the sync cycle's goal, and plans the cycle's commits once the target has reached the goal.
-func (p *pass) awaitCopy(r *cycle) {
+func (p cyclePass) awaitCopy() {
 	switch {
-	case r.goal != nil:
-	case r.before == nil || !p.covers(r):
+	case p.cycle.goal != nil:
+	case p.cycle.before == nil || !p.covers():
 		return
-	case r.final != nil: // the logs no longer change
-		r.goal = p.logs
-	case p.logs == r.before || !p.logs.Began.After(r.readAt):
+	case p.cycle.final != nil: // the logs no longer change
+		p.cycle.goal = p.logs
+	case p.logs == p.cycle.before || !p.logs.Began.After(p.cycle.readAt): // the results must be read after the progress
 		return
 	default:
-		r.goal = &Logs{Began: p.logs.Began, Of: maps.Clone(p.logs.Of)}
-		for tp, log := range r.goal.Of {
-			if earlier, read := r.before.Of[tp]; log.Progress && read {
-				r.goal.Of[tp] = earlier
+		p.cycle.goal = &Logs{Began: p.logs.Began, Of: maps.Clone(p.logs.Of)}
+		for tp, log := range p.cycle.goal.Of {
+			if earlier, read := p.cycle.before.Of[tp]; log.Progress && read {
+				p.cycle.goal.Of[tp] = earlier
 			} else if log.Progress {
-				delete(r.goal.Of, tp)
+				delete(p.cycle.goal.Of, tp)
 			}
 		}
 	}
-	if !p.isValid(r) {
+
+	if !p.isValid() {
 		p.cycles.current = nil
 		return
 	}
-	if !p.hasReached(r, false) {
+	if !p.hasReached(false) {
 		return
 	}
-	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
-		if now, exists := p.View.Partitions[tp]; exists && goal.Progress {
-			p.release(p.partition(now), goal)
+
+	// The target has the results, so it may get the progress that stands for them.
+	p.eachGoal(func(tp messages.TopicPartition, goal Log) {
+		if there, exists := p.View.Partitions[tp]; exists && goal.Progress {
+			p.release(p.partition(there), goal)
 		}
 	})
-	if p.hasReached(r, true) {
-		p.planCommits(r)
+	if p.hasReached(true) {
+		p.planCommits()
 	}
 }
 
@@ -281,10 +304,10 @@ func (f *Feed) release(part *partition, log Log) {
 	}
 }
 
-func (p *pass) eachGoal(r *cycle, visit func(messages.TopicPartition, Log)) {
-	for t := range p.topicsThat(r.includes) {
+func (p cyclePass) eachGoal(visit func(messages.TopicPartition, Log)) {
+	for t := range p.topicsThat(p.cycle.includes) {
 		for tp := range t.partitions {
-			if goal, included := r.goal.Of[tp]; included {
+			if goal, included := p.cycle.goal.Of[tp]; included {
 				visit(tp, goal)
 			}
 		}
@@ -292,68 +315,80 @@ func (p *pass) eachGoal(r *cycle, visit func(messages.TopicPartition, Log)) {
 }
 
 // isValid is false if a local log may have lost records since the sync cycle began.
-func (p *pass) isValid(r *cycle) bool {
+func (p cyclePass) isValid() bool {
 	valid := true
-	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
-		earlier, read := r.before.Of[tp]
-		valid = valid && goal.Generation == p.logs.Of[tp].Generation && (!read || earlier.Generation == goal.Generation)
+	p.eachGoal(func(tp messages.TopicPartition, goal Log) {
+		earlier, read := p.cycle.before.Of[tp]
+		changedBeforeGoal := read && earlier.Generation != goal.Generation
+		changedSinceGoal := goal.Generation != p.logs.Of[tp].Generation
+		if changedBeforeGoal || changedSinceGoal {
+			valid = false
+		}
 	})
 	return valid
 }
 
 // hasReached reports whether the target has all records of the goal. It checks the progress topics if progress is set,
 // and otherwise the other topics.
-func (p *pass) hasReached(r *cycle, progress bool) bool {
+func (p cyclePass) hasReached(progress bool) bool {
 	reached := true
-	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
+	p.eachGoal(func(tp messages.TopicPartition, goal Log) {
 		committed, known := p.committed(tp)
-		reached = reached && (goal.Progress != progress || (known && committed >= goal.Limit))
+		hasRecords := known && committed >= goal.Limit
+		if goal.Progress == progress && !hasRecords {
+			reached = false
+		}
 	})
 	return reached
 }
 
 // planCommits queues the groups whose offsets differ on the target.
-func (p *pass) planCommits(r *cycle) {
+func (p cyclePass) planCommits() {
 	g := &p.cycles
-	all := !p.Now.Before(g.recommitsAt) || r.final != nil
-	if all && r.final == nil {
+	all := !p.Now.Before(g.recommitsAt) || p.cycle.final != nil
+	if all && p.cycle.final == nil {
 		g.recommitsAt = p.Now.Add(recommitInterval)
 	}
-	p.eachGoal(r, func(tp messages.TopicPartition, _ Log) { delete(g.cuts, tp) })
-	for _, group := range r.groups {
-		switch wanted, differs := p.wantedOffsets(r, group); {
+	p.eachGoal(func(tp messages.TopicPartition, _ Log) { delete(g.cuts, tp) })
+
+	for _, group := range p.cycle.groups {
+		switch wanted, differs := p.wantedOffsets(group); {
 		case len(wanted.Offsets) == 0:
-		case r.err != nil:
-			r.skipped.failed = append(r.skipped.failed, group.Name)
-		case r.active[group.Name]:
-			r.skipped.active = append(r.skipped.active, group.Name)
+		case p.cycle.err != nil:
+			p.cycle.skipped.failed = append(p.cycle.skipped.failed, group.Name)
+		case p.cycle.active[group.Name]:
+			p.cycle.skipped.active = append(p.cycle.skipped.active, group.Name)
 		case differs || all:
-			r.queue = append(r.queue, wanted)
+			p.cycle.queue = append(p.cycle.queue, wanted)
 		}
 	}
-	r.step = cycleCommitting
-	g.hasCommitted = g.hasCommitted || r.final == nil
+
+	p.cycle.step = cycleCommitting
+	g.hasCommitted = g.hasCommitted || p.cycle.final == nil
 }
 
 // wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
 // from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
-func (p *pass) wantedOffsets(r *cycle, local kraft.Group) (wanted kraft.Group, differs bool) {
+func (p cyclePass) wantedOffsets(local kraft.Group) (wanted kraft.Group, differs bool) {
 	there := map[messages.TopicPartition]kraft.GroupOffset{}
 	consumed := map[string]bool{}
 	for _, o := range p.cycles.onTarget[local.Name].Offsets {
 		there[o.TopicPartition] = o
 	}
+
 	wanted = kraft.Group{Name: local.Name, Share: local.Share}
 	for _, o := range local.Offsets {
 		theirs, known := there[o.TopicPartition]
 		delete(there, o.TopicPartition)
-		if goal, included := r.goal.Of[o.TopicPartition]; included && r.includes(p.topic(o.Topic)) {
+		if goal, included := p.cycle.goal.Of[o.TopicPartition]; included && p.cycle.includes(p.topic(o.Topic)) {
 			o.Offset = min(o.Offset, goal.Limit)
 			consumed[o.Topic] = true
 			wanted.Offsets = append(wanted.Offsets, o)
-			differs = differs || !known || theirs.Offset != o.Offset || theirs.Metadata != o.Metadata
+			isSame := known && theirs.Offset == o.Offset && theirs.Metadata == o.Metadata
+			differs = differs || !isSame
 		}
 	}
+
 	for tp, o := range there {
 		if consumed[tp.Topic] && o.Offset >= 0 && !local.Share {
 			wanted.Offsets = append(wanted.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
@@ -364,32 +399,32 @@ func (p *pass) wantedOffsets(r *cycle, local kraft.Group) (wanted kraft.Group, d
 	return wanted, differs
 }
 
-func (p *pass) commitGroups(r *cycle) {
+func (p cyclePass) commitGroups() {
 	g := &p.cycles
 	switch {
-	case !p.isValid(r):
+	case !p.isValid():
 		g.current = nil
-	case len(r.queue) > 0:
-		n := min(len(r.queue), commitsAtOnce)
-		groups := r.queue[:n]
-		r.queue = r.queue[n:]
+	case len(p.cycle.queue) > 0:
+		n := min(len(p.cycle.queue), commitsAtOnce)
+		groups := p.cycle.queue[:n]
+		p.cycle.queue = p.cycle.queue[n:]
 		p.commit(groups, func(group string, err error) {
 			if errors.Is(err, kraft.ErrGroupDenied) {
-				r.skipped.denied = append(r.skipped.denied, group)
+				p.cycle.skipped.denied = append(p.cycle.skipped.denied, group)
 			} else {
-				r.skipped.failed = append(r.skipped.failed, group)
-				r.err = cmp.Or(r.err, err)
+				p.cycle.skipped.failed = append(p.cycle.skipped.failed, group)
+				p.cycle.err = cmp.Or(p.cycle.err, err)
 			}
 		})
-	case r.final != nil:
-		r.step = cycleComplete
-		g.err = r.err
+	case p.cycle.final != nil:
+		p.cycle.step = cycleComplete
+		g.err = p.cycle.err
 	default:
 		g.current = nil
-		g.skipped = r.skipped
-		g.err = r.err
-		if r.err == nil {
-			p.completeCycle(r)
+		g.skipped = p.cycle.skipped
+		g.err = p.cycle.err
+		if p.cycle.err == nil {
+			p.completeCycle()
 		}
 	}
 }
@@ -411,6 +446,7 @@ func (p *pass) commit(groups []kraft.Group, failed func(group string, err error)
 			a.Groups = append(a.Groups, group)
 		}
 	}
+
 	p.start(laneGroups, a, func(time.Time) {
 		for i, group := range a.Groups {
 			err := a.Err
@@ -437,24 +473,26 @@ func (g *cycles) noteCommitted(group kraft.Group) {
 	g.mustLower = len(g.cuts) > 0
 }
 
-func (p *pass) completeCycle(r *cycle) {
+func (p cyclePass) completeCycle() {
 	g := &p.cycles
-	p.eachGoal(r, func(tp messages.TopicPartition, goal Log) {
-		now, exists := p.View.Partitions[tp]
+	p.eachGoal(func(tp messages.TopicPartition, goal Log) {
+		there, exists := p.View.Partitions[tp]
 		if !exists {
 			return
 		}
-		part := p.partition(now)
+
+		part := p.partition(there)
 		if goal.Start > part.logStart {
 			g.raisedAt = p.Now
 		}
-		if unsynced, read := r.unsynced[tp.Topic]; unsynced || !read {
-			goal.CompleteAt = min(goal.CompleteAt, p.originals.known[now.TopicID].CompleteAt)
+		if unsynced, read := p.cycle.unsynced[tp.Topic]; unsynced || !read {
+			goal.CompleteAt = min(goal.CompleteAt, p.originals.known[there.TopicID].CompleteAt)
 		}
 		part.cycle = &goal
 		part.logStart = goal.Start
 	})
-	g.completeAt = r.goal.Began
+
+	g.completeAt = p.cycle.goal.Began
 	g.outrun = false
 }
 
@@ -475,6 +513,7 @@ func (p *pass) lowerTruncated() {
 			groups = append(groups, lowered)
 		}
 	}
+
 	g.mustLower = len(groups) > 0
 	if g.mustLower {
 		p.commit(groups, func(string, error) {}) // the next sync cycle reports a failure

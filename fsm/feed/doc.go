@@ -4,6 +4,8 @@
 // and returns the next actions and the status. The caller carries out each [Action], fills in its results and passes it
 // to [Feed.Done]. [Feed.Fetch] decides the response to one of the target's brokers.
 //
+//	feed.go          the inputs, and the order of a decision's steps
+//	agenda.go        the actions that a decision starts, at most one of each kind at a time
 //	topics.go        the states of a topic, its creation and its deletion
 //	partitions.go    the states in which the guest takes, leads and leaves a partition
 //	compare.go       where a log of the target differs from the local one
@@ -20,6 +22,7 @@
 //	strays.go        partitions of other topics that the target has given to the guest
 //	release.go       the handover after a stop, and the end of the target
 //	verify.go        reading the copy back
+//	status.go        what a decision reports
 //	return*.go       the switchover and the end of a return, whose topics are writable on this cluster
 //
 // Only the state in metadata.Target survives a restart. A new feed derives everything else from the two clusters.

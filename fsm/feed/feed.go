@@ -16,7 +16,8 @@ const (
 	ViewAgeMax = 2 * time.Second
 	// After an action, the next one in the same lane waits for repeatDelay, within which the views normally show the
 	// first action's effect. After a failure it waits for retryDelay.
-	repeatDelay, retryDelay = 20 * time.Millisecond, 100 * time.Millisecond
+	repeatDelay = 20 * time.Millisecond
+	retryDelay  = 100 * time.Millisecond
 )
 
 // Input is what a feed knows at one moment, apart from the local logs; see [Feed.SetLogs]. It must not be modified
@@ -123,11 +124,14 @@ type Feed struct {
 // New returns a feed that knows nothing yet.
 func New() *Feed {
 	return &Feed{
-		logs: &Logs{}, partitions: map[partitionKey]*partition{}, unsupported: map[string]bool{},
+		logs:             &Logs{},
+		partitions:       map[partitionKey]*partition{},
+		unsupported:      map[string]bool{},
 		unlocked:         map[messages.TopicID]bool{},
-		deletionDeniedAt: map[messages.TopicID]time.Time{}, problemsSince: problemTimes{},
-		saved:  map[messages.TopicID]bool{},
-		cycles: cycles{onTarget: map[string]kraft.Group{}, cuts: map[messages.TopicPartition]int64{}},
+		deletionDeniedAt: map[messages.TopicID]time.Time{},
+		problemsSince:    problemTimes{},
+		saved:            map[messages.TopicID]bool{},
+		cycles:           cycles{onTarget: map[string]kraft.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }
 
@@ -135,10 +139,13 @@ func New() *Feed {
 // register, because the target may have been promoted meanwhile.
 func (f *Feed) MayRegister(now time.Time) bool { return now.Sub(f.guestWantedAt) < ViewAgeMax }
 
-// pass is one call of [Feed.Decide].
+// pass is one call of [Feed.Decide]. Its methods are the rules for topics. Other subjects have types that build on it:
+// [step] for one partition, [cyclePass] for a sync cycle, [returnPass] for a return and [reporter] for the status.
 type pass struct {
 	*Feed
 	Input
+	agenda
+
 	guestID    int32
 	registered bool // some incarnation of the guest is registered
 	live       bool // this process's incarnation is registered and unfenced
@@ -146,57 +153,75 @@ type pass struct {
 	// feed adds nothing to it.
 	promoted bool
 	adoption adoptionPhase
-
-	actions  []Action
-	problems map[string]error                 // by topic, or under "" for the whole target
-	copies   map[messages.TopicPartition]Copy // see [ReturnStatus]
-	waiting  bool                             // the feed waits for something that normally happens by itself
 }
 
 // Decide compares the two clusters and returns the next changes.
 func (f *Feed) Decide(in Input) Decision {
-	p := &pass{Feed: f, Input: in, guestID: in.Stored.Guest.BrokerID, problems: map[string]error{}}
+	p := &pass{
+		Feed:    f,
+		Input:   in,
+		agenda:  agenda{at: in.Now, states: &f.lanes, problems: map[string]error{}},
+		guestID: in.Stored.Guest.BrokerID,
+	}
 	if in.Unready == nil && in.Now.Sub(in.ViewAt) > ViewAgeMax {
 		p.Unready = errors.New("the target's metadata is out of date here")
 	}
 	p.awaitRelock()
 	f.blind = p.Unready != nil
-	p.awaitUsableCopy()
-	switch {
-	case p.hasGuestLeft() && in.Stored.Runs() && in.Stored.Step() == messages.ReturnReleasing:
-		p.finishReturn()
-	case f.blind || in.Stored.Phase.Ended():
-		p.note("", p.Unready)
-	case p.isReturn():
-		p.decideReturn()
-	default:
-		p.decide()
+
+	var d Decision
+	if p.isReturn() {
+		back := &returnPass{pass: p}
+		back.decideReturn()
+		d.Status = back.describeReturn()
+	} else {
+		p.decideStanding()
+		d.Steady = !p.waiting && len(p.problems) == 0
+		d.Status = reporter{p}.describe()
 	}
+	d.Actions = p.actions
+	d.Unfenced = f.unfenced
+	d.Serves = f.serves
+
+	f.serves = false
 	for i := range f.lanes {
 		f.lanes[i].endPass()
 	}
-	defer func() { f.serves = false }()
-	steady := !p.isReturn() && !p.waiting && len(p.problems) == 0
-	return Decision{Actions: p.actions, Unfenced: f.unfenced, Serves: f.serves, Steady: steady, Status: p.describe()}
+	return d
 }
 
-func (p *pass) decide() {
+// decideStanding makes the decision for a standing target.
+func (p *pass) decideStanding() {
+	p.awaitUsableCopy()
+	if p.blind || p.Stored.Phase.Ended() {
+		p.note("", p.Unready)
+		return
+	}
+
+	// Find out where each topic stands, and store that on both clusters.
 	p.observeView()
 	p.sortTopics()
 	p.storeTopics()
 	p.observeAdoption()
 	p.syncOriginals()
+
+	// Give the target the mirror's topics, led by the guest.
 	p.startGuest()
 	p.arrangePartitions()
 	p.deleteTopics()
 	p.replaceTopics()
 	p.rejoinTopics()
 	p.syncConfigs()
+
+	// Hand over the topics that have been stopped.
 	p.unlockTopics()
 	p.beginRelease()
+
+	// Copy what the applications need besides their records.
 	p.stepCycle()
 	p.watchEarlierGroups()
 	p.syncAccess()
+
 	p.verify()
 	p.end()
 }
@@ -212,114 +237,30 @@ func (p *pass) arrangePartitions() {
 
 func (p *pass) observeView() {
 	guest, registered := p.View.Brokers[p.guestID]
-	p.registered, p.live = registered, guest.IsLiveAs(p.Guest.Registration)
+	p.registered = registered
+	p.live = guest.IsLiveAs(p.Guest.Registration)
+
 	if p.view == p.View {
 		return
 	}
-	p.view, p.assigned = p.View, assignedTo(p.guestID, p.View)
+
+	p.view = p.View
+	p.assigned = assignedTo(p.guestID, p.View)
 	maps.DeleteFunc(p.partitions, func(key partitionKey, _ *partition) bool { return p.View.Names[key.topic] == "" })
 }
 
 // startGuest runs the guest while it is needed. A new guest starts only after [messages.OriginalsGroup] has been read.
 // That read makes the target create __consumer_offsets, whose replicas must not be placed on the guest.
 func (p *pass) startGuest() {
-	needed := p.needsGuest() && (p.registered || p.originals.known != nil || !p.Stored.Feeds())
-	if !needed && !(p.registered && p.count(TopicAwaited) > 0) {
+	mayStart := p.registered || p.originals.known != nil || !p.Stored.Feeds()
+	isNeeded := mayStart && p.needsGuest()
+	willBeNeeded := p.registered && p.count(TopicAwaited) > 0
+	if !isNeeded && !willBeNeeded {
 		return
 	}
+
 	p.guestWantedAt = p.Now
 	if !p.Guest.Running && p.isFree(laneGuest) {
 		p.start(laneGuest, &StartGuest{}, nil)
 	}
-}
-
-// note records why a topic, or with "" the whole target, does not advance. The first reason is kept.
-func (p *pass) note(topic string, err error) {
-	if err != nil && p.problems[topic] == nil {
-		p.problems[topic] = err
-	}
-}
-
-// lane is a kind of action of which at most one runs at a time.
-type lane int
-
-const (
-	laneStore lane = iota
-	laneLineages
-	laneGuest
-	lanePlace
-	laneSteer
-	laneFollow
-	laneCompare
-	lanePrefixes
-	laneAdopt
-	laneEarlierGroups
-	laneSave
-	laneDelete
-	laneConfigs
-	laneUnlock
-	laneGroups
-	laneOriginals
-	laneAccess
-	laneVerify
-	laneCheck
-	laneCount
-	// laneNone is for a return's verification, which has at most one action for each partition.
-	laneNone
-)
-
-type laneState struct {
-	busy      bool
-	notBefore time.Time
-	last      Outcome // the result of the last action, kept while every decision wants another one
-	wanted    bool    // the current decision wants an action in this lane
-}
-
-func (l *laneState) endPass() {
-	if !l.wanted && !l.busy {
-		l.last = Outcome{}
-	}
-	l.wanted = false
-}
-
-// isFree reports whether an action may start in the lane now. It also records the errors of the lane's last action as
-// problems, because the need for another action shows that the last one had no effect.
-func (p *pass) isFree(l lane) bool {
-	state := &p.lanes[l]
-	state.wanted = true
-	p.note("", state.last.Err)
-	for topic, err := range state.last.ByTopic {
-		p.note(topic, err)
-	}
-	return p.isIdle(l)
-}
-
-// isIdle is like isFree, but leaves the errors of the last action to the caller.
-func (p *pass) isIdle(l lane) bool { return !p.lanes[l].busy && !p.Now.Before(p.lanes[l].notBefore) }
-
-// start adds an action to the decision. done, which may be nil, is called once the action's results are filled in.
-func (p *pass) start(l lane, a Action, done func(now time.Time)) {
-	a.Result().lane, a.Result().done = l, done
-	if l != laneNone {
-		p.lanes[l].busy = true
-	}
-	p.actions = append(p.actions, a)
-}
-
-// Done takes the results of an action. It must be called once for each, even after an error. It returns false
-// for routine work, whose results can wait for the next regular decision.
-func (f *Feed) Done(a Action, now time.Time) (urgent bool) {
-	o := a.Result()
-	if o.done != nil {
-		o.done(now)
-	}
-	if o.lane == laneNone {
-		return true
-	}
-	delay := repeatDelay
-	if o.Err != nil || len(o.ByTopic) > 0 {
-		delay = retryDelay
-	}
-	f.lanes[o.lane] = laneState{notBefore: now.Add(delay), last: Outcome{Err: o.Err, ByTopic: o.ByTopic}}
-	return o.lane != laneVerify && o.lane != laneOriginals
 }

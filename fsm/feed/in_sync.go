@@ -17,15 +17,15 @@ import (
 
 // addUnderReplicated sets s.UnderReplicated, and adds a note unless that is 0. As in Kafka, a replica that a
 // reassignment adds does not count.
-func (p *pass) addUnderReplicated(s *Status) {
+func (p reporter) addUnderReplicated(s *Status) {
 	var topics []string // with one entry for each partition
 	behind := map[int32]bool{}
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
-			now := p.View.Partitions[tp]
+			there := p.View.Partitions[tp]
 			var isShort bool
-			for _, id := range now.Replicas {
-				if id != p.guestID && !slices.Contains(now.ISR, id) && !slices.Contains(now.Adding, id) {
+			for _, id := range there.Replicas {
+				if id != p.guestID && !slices.Contains(there.ISR, id) && !slices.Contains(there.Adding, id) {
 					behind[id] = true
 					isShort = true
 				}
@@ -35,27 +35,31 @@ func (p *pass) addUnderReplicated(s *Status) {
 			}
 		}
 	}
+
 	s.UnderReplicated = new(len(topics))
 	if len(topics) == 0 {
 		return
 	}
+
 	text := fmt.Sprintf("%s under-replicated on the target, which its own metrics do not show (out of sync: %s); "+
 		"before you restart another broker there, run kagami target wait",
 		plural.Phrase(len(topics), "partition is", "partitions are"),
 		messages.NameBrokers(slices.Collect(maps.Keys(behind))))
 	s.Findings = append(s.Findings, protection.Finding{
-		Kind: protection.KindTargetOutOfSync, For: slices.Compact(topics), Text: text,
+		Kind: protection.KindTargetOutOfSync,
+		For:  slices.Compact(topics),
+		Text: text,
 	})
 }
 
 // addHosts sets the fields Hosts and InSyncAt of a partition's row.
-func (f *Feed) addHosts(row *messages.TargetProgress, now kraft.Partition, guest int32) {
-	row.Hosts = slices.Sorted(slices.Values(without(now.Intended(), guest)))
-	part := f.partitions[partitionKey{now.TopicID, now.Partition}]
-	if f.blind || part == nil || !part.leads(now) {
+func (f *Feed) addHosts(row *messages.TargetProgress, there kraft.Partition, guest int32) {
+	row.Hosts = slices.Sorted(slices.Values(without(there.Intended(), guest)))
+	part := f.partitions[partitionKey{there.TopicID, there.Partition}]
+	if f.blind || part == nil || !part.leads(there) {
 		return
 	}
-	if at := part.leader.inSyncAt(row.Hosts, part.isrOf(now, f.view)); !at.IsZero() {
+	if at := part.leader.inSyncAt(row.Hosts, part.isrOf(there, f.view)); !at.IsZero() {
 		row.InSyncAt = at.UnixMilli()
 	}
 }

@@ -56,6 +56,7 @@ func (l *Leader) Fetched(broker int32, offset int64, isr ISR, now time.Time) {
 	if f.brokerEpoch != isr.Live[broker] {
 		f = follower{brokerEpoch: isr.Live[broker]}
 	}
+
 	f.offset = offset
 	if offset >= f.goal {
 		f.caughtUpAt = now
@@ -71,6 +72,7 @@ func (l *Leader) advance(isr ISR) {
 	if len(isr.Members) == 0 || isr.PartitionEpoch < l.joiningEpoch { // an older ISR may lack a member
 		return
 	}
+
 	lowest := int64(math.MaxInt64)
 	for _, broker := range append(slices.Clip(isr.Members), l.stillJoining(isr)...) {
 		lowest = min(lowest, l.followers[broker].offset)
@@ -96,18 +98,21 @@ func (l *Leader) NextISR(isr ISR, localEnd int64, now time.Time) (members []int3
 	l.joinAt = min(l.joinAt, localEnd)
 	l.advance(isr)
 	joining := l.stillJoining(isr)
+
 	for broker, epoch := range isr.Live {
 		f, fetched := l.followers[broker]
 		keepsUp := fetched && f.brokerEpoch == epoch && now.Sub(f.caughtUpAt) < LagMax
+		hasRecords := f.offset >= max(l.highWatermark, l.joinAt)
 		switch {
 		case slices.Contains(isr.Members, broker):
 			if keepsUp || now.Sub(l.began) < LagMax {
 				members = append(members, broker)
 			}
-		case keepsUp && f.offset >= max(l.highWatermark, l.joinAt) && !slices.Contains(joining, broker):
+		case keepsUp && hasRecords && !slices.Contains(joining, broker):
 			joining = append(joining, broker)
 		}
 	}
+
 	l.joining = joining
 	l.joiningEpoch = isr.PartitionEpoch
 	changed = len(members) < len(isr.Members) || len(joining) > 0

@@ -62,6 +62,7 @@ func Diverges(lineage []messages.EpochStart, host Position, localStart int64) (e
 		// An empty log that begins above the local one would skip records. Kafka ignores a negative diverging epoch.
 		return 0, localStart, host.Offset > localStart
 	}
+
 	next := slices.IndexFunc(lineage, func(e messages.EpochStart) bool { return e.Epoch > host.LastEpoch })
 	switch {
 	case next < 0:

@@ -15,7 +15,8 @@ const (
 	originalsInterval = 30 * time.Second
 	// In each timesInterval, the stored time of the last complete sync cycle is updated for up to timesAtOnce topics.
 	// The other topics keep an earlier time until their turn.
-	timesInterval, timesAtOnce = time.Second, 100
+	timesInterval = time.Second
+	timesAtOnce   = 100
 	// originalsAtOnce limits the topics in one commit.
 	originalsAtOnce = 2000
 )
@@ -33,12 +34,18 @@ type original struct {
 	storedAt time.Time // when this feed last stored the value, or zero
 }
 
+// marksIncomplete reports whether the target is known to have stored that its copy of a topic is incomplete.
+func (o *originals) marksIncomplete(t topic) bool {
+	return o.known != nil && o.known[t.there.ID].CompleteAt == 0
+}
+
 // completeAt returns a Unix time in milliseconds, or 0. The target has all records that the source committed to the
 // topic before that time.
 func (f *Feed) completeAt(t topic) int64 {
 	if t.stored.Taken {
 		return 0
 	}
+
 	at := int64(math.MaxInt64)
 	for tp := range t.partitions {
 		part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
@@ -53,13 +60,17 @@ func (f *Feed) completeAt(t topic) int64 {
 func (p *pass) syncOriginals() {
 	o := &p.originals
 	topics := slices.Collect(p.topicsThat(topic.isManaged))
-	if !p.Stored.Feeds() || len(topics) == 0 || (p.registered && !p.live && o.known != nil) {
+	// The first read must not wait for the guest, which waits for that read; see startGuest.
+	awaitsGuest := p.registered && !p.live && o.known != nil
+	if !p.Stored.Feeds() || len(topics) == 0 || awaitsGuest {
 		return
 	}
+
 	if o.known == nil || p.Now.Sub(o.readAt) >= originalsInterval {
 		p.readOriginals(topics)
 		return
 	}
+
 	a := &StoreOriginals{Originals: map[string]kraft.Original{}, IDs: map[string]messages.TopicID{}}
 	slices.SortStableFunc(topics, func(a, b topic) int {
 		return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt)
@@ -67,16 +78,21 @@ func (p *pass) syncOriginals() {
 	for _, t := range topics {
 		stored := o.known[t.there.ID]
 		next := p.original(t)
+
 		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
 		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0) != (next.CompleteAt == 0)
 		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
-		if ((differs || isOld) && len(a.IDs) < originalsAtOnce) || (isLater && len(a.IDs) < timesAtOnce) {
+
+		storesValue := (differs || isOld) && len(a.IDs) < originalsAtOnce
+		storesTime := isLater && len(a.IDs) < timesAtOnce
+		if storesValue || storesTime {
 			a.Originals[t.Name] = next
 			a.IDs[t.Name] = t.there.ID
 		}
 	}
+
 	if len(a.IDs) == 0 || !p.isFree(laneOriginals) {
 		return
 	}
@@ -104,12 +120,14 @@ func (p *pass) original(t topic) kraft.Original {
 		o.Unchanged = p.originals.known[t.there.ID].Unchanged
 		return o
 	}
+
 	if (t.adopted != nil || t.stored.Taken) && messages.HasRetentionHold(t.there.Configs) {
 		o.Retention = messages.RetentionOf(p.configs(t))
 	}
 	if !t.stored.Taken { // a promotion must not make it writable beside this cluster
 		o.CompleteAt = max(p.originals.known[t.there.ID].CompleteAt, p.completeAt(t))
 	}
+
 	configs := p.configs(t)
 	for key := range targetLock {
 		if value, set := configs[key]; set {
@@ -123,6 +141,7 @@ func (p *pass) readOriginals(topics []topic) {
 	if !p.isFree(laneOriginals) {
 		return
 	}
+
 	o := &p.originals
 	a := &ReadOriginals{}
 	guest := p.guestID

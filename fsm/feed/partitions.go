@@ -20,7 +20,7 @@ type PartitionState string
 const (
 	PartitionJoining   PartitionState = "JOINING"   // the guest becomes the first replica
 	PartitionComparing PartitionState = "COMPARING" // the hosts' logs are compared with the local one
-	PartitionAdopting  PartitionState = "ADOPTING"  // replaces COMPARING: records that only the target has are quarantined
+	PartitionAdopting  PartitionState = "ADOPTING"  // replaces COMPARING: the target's own records are quarantined
 	PartitionFollowing PartitionState = "FOLLOWING" // the guest follows the leader into the ISR
 	PartitionElecting  PartitionState = "ELECTING"
 	PartitionOpening   PartitionState = "OPENING" // the guest's leader epoch is being stored in the lineage
@@ -31,6 +31,11 @@ const (
 	PartitionUnchanged PartitionState = "UNCHANGED" // an adopted partition is part of the usable copy
 	PartitionWaiting   PartitionState = "WAITING"   // for the guest, a leader or the local log
 )
+
+// isSteady reports whether a partition can stay in the state without anything being wrong.
+func (s PartitionState) isSteady() bool {
+	return s == PartitionServing || s == PartitionLeft || s == PartitionUnchanged
+}
 
 type partitionKey struct {
 	topic     messages.TopicID // on the target
@@ -78,8 +83,8 @@ type partition struct {
 // mark is an offset in a generation of the local log.
 type mark struct{ offset, generation int64 }
 
-func (f *Feed) partition(now kraft.Partition) *partition {
-	key := partitionKey{now.TopicID, now.Partition}
+func (f *Feed) partition(there kraft.Partition) *partition {
+	key := partitionKey{there.TopicID, there.Partition}
 	if f.partitions[key] == nil {
 		f.partitions[key] = &partition{
 			state:       PartitionWaiting,
@@ -91,8 +96,8 @@ func (f *Feed) partition(now kraft.Partition) *partition {
 }
 
 // leads reports whether the guest serves the partition in its current leader epoch.
-func (part *partition) leads(now kraft.Partition) bool {
-	return part.leader != nil && part.leaderEpoch == now.LeaderEpoch
+func (part *partition) leads(there kraft.Partition) bool {
+	return part.leader != nil && part.leaderEpoch == there.LeaderEpoch
 }
 
 // isIntact reports whether a local log is known to begin with the prefix.
@@ -111,15 +116,15 @@ func without(brokers []int32, id int32) []int32 {
 }
 
 // isrOf returns the controller's state of a partition that the guest leads.
-func (part *partition) isrOf(now kraft.Partition, view *kraft.Snapshot) ISR {
+func (part *partition) isrOf(there kraft.Partition, view *kraft.Snapshot) ISR {
 	if part.isrView != view {
 		part.isr = ISR{
-			PartitionEpoch: now.PartitionEpoch,
-			Members:        without(now.ISR, now.Leader),
+			PartitionEpoch: there.PartitionEpoch,
+			Members:        without(there.ISR, there.Leader),
 			Live:           map[int32]int64{},
 		}
 		part.isrView = view
-		for _, id := range without(now.Replicas, now.Leader) {
+		for _, id := range without(there.Replicas, there.Leader) {
 			if b := view.Brokers[id]; b.Live() {
 				part.isr.Live[id] = b.Epoch
 			}
@@ -147,22 +152,28 @@ func (p *pass) send(r *requests) {
 	p.place(&r.place)
 	p.adopt(&r.adopt)
 	p.startComparisons(&r.compare, &r.prefixes)
+
 	if len(r.steer.Reassign)+len(r.steer.Elect)+len(r.steer.ISR) > 0 && p.isFree(laneSteer) {
 		p.start(laneSteer, &r.steer, nil)
 	}
 	if len(r.lineages.Partitions) > 0 && p.isFree(laneLineages) {
 		p.start(laneLineages, &r.lineages, nil)
 	}
-	if f, a := p.Feed, &r.follow; len(a.Ends) > 0 && p.isFree(laneFollow) {
-		p.start(laneFollow, a, func(time.Time) {
-			for i, err := range a.Errs {
-				a.Fail(a.Ends[i].Topic, err)
-				if part := f.partitions[partitionKey{a.Ends[i].TopicID, a.Ends[i].Partition}]; part != nil &&
-					errors.Is(err, kraft.ErrLogEndMoved) {
-					part.forget()
-				}
-			}
-		})
+	if len(r.follow.Ends) > 0 && p.isFree(laneFollow) {
+		p.start(laneFollow, &r.follow, func(time.Time) { p.endFollow(&r.follow) })
+	}
+}
+
+// endFollow has those partitions compared again whose logs on the target have changed since their comparison.
+func (f *Feed) endFollow(a *Follow) {
+	for i, err := range a.Errs {
+		end := a.Ends[i]
+		a.Fail(end.Topic, err)
+
+		part := f.partitions[partitionKey{end.TopicID, end.Partition}]
+		if part != nil && errors.Is(err, kraft.ErrLogEndMoved) {
+			part.forget()
+		}
 	}
 }
 
@@ -178,30 +189,31 @@ func (p *pass) needsGuest() bool {
 	return false
 }
 
-func (p *pass) dependsOnGuest(now kraft.Partition) bool {
-	return slices.Contains(now.Replicas, p.guestID) &&
-		len(without(slices.Concat(now.ISR, now.Eligible, now.LastKnown), p.guestID)) == 0
+// dependsOnGuest reports whether the guest is the only replica that the target could elect.
+func (p *pass) dependsOnGuest(there kraft.Partition) bool {
+	if !slices.Contains(there.Replicas, p.guestID) {
+		return false
+	}
+	electable := slices.Concat(there.ISR, there.Eligible, there.LastKnown)
+	return len(without(electable, p.guestID)) == 0
 }
 
 // stepPartitions takes the next step for every partition to which the guest is assigned, or should be.
 func (p *pass) stepPartitions(r *requests) {
 	for _, t := range p.topics {
 		for tp := range t.partitions {
-			now, exists := p.View.Partitions[tp]
+			there, exists := p.View.Partitions[tp]
 			switch {
 			case !exists || !t.isOurs():
 			case t.isManaged():
-				s := step{pass: p, requests: r, topic: t, now: now, part: p.partition(now)}
+				s := step{pass: p, requests: r, topic: t, there: there, part: p.partition(there)}
 				s.part.state, s.part.problem = s.run()
-				isSteady := slices.Contains([]PartitionState{
-					PartitionServing, PartitionLeft, PartitionUnchanged,
-				}, s.part.state)
-				p.waiting = p.waiting || !isSteady
+				p.waiting = p.waiting || !s.part.state.isSteady()
 				if s.part.problem != nil {
 					p.note(t.Name, fmt.Errorf("partition %d: %w", tp.Partition, s.part.problem))
 				}
-			case t.state == TopicPromoted && !p.dependsOnGuest(now):
-				step{pass: p, requests: r, now: now}.leave() // ending the target reports any replicas that remain
+			case t.state == TopicPromoted && !p.dependsOnGuest(there):
+				step{pass: p, requests: r, there: there}.leave() // ending the target reports any replicas that remain
 			}
 		}
 	}
@@ -212,32 +224,32 @@ type step struct {
 	*pass
 	*requests
 	topic topic
-	now   kraft.Partition
+	there kraft.Partition
 	part  *partition
 }
 
 // run takes the partition's next step. It returns the partition's state, and an error if the partition does not advance
 // by itself.
 func (s step) run() (PartitionState, error) {
-	log, known := s.logs.Of[s.now.TopicPartition]
+	log, known := s.logs.Of[s.there.TopicPartition]
 	switch {
-	case !s.topic.isFollowed() && !s.dependsOnGuest(s.now):
+	case !s.topic.isFollowed() && !s.dependsOnGuest(s.there):
 		return s.leave(), nil
 	case !s.live:
 		return PartitionWaiting, s.Guest.Problem
-	case s.now.Leader < 0:
+	case s.there.Leader < 0:
 		return PartitionWaiting, errors.New("it has no leader on the target")
 	case !known:
 		return PartitionWaiting, errors.New("it is unavailable on this cluster")
-	case s.part.leads(s.now):
+	case s.part.leads(s.there):
 		return s.lead(log)
 	case s.keepsEarlierCopy(s.topic) && len(s.stored().Lineage) == 0:
 		return PartitionUnchanged, nil
 	case s.awaitsOtherAdoptions():
 		return PartitionAdopting, nil
-	case s.now.Leader == s.guestID:
+	case s.there.Leader == s.guestID:
 		return s.open(log)
-	case slices.Index(s.now.Replicas, s.guestID) == 0: // Kafka elects it even if a reassignment is going to remove it
+	case slices.Index(s.there.Replicas, s.guestID) == 0: // Kafka elects it even if a reassignment is going to remove it
 		return s.takeOver(log)
 	}
 	return s.join()
@@ -245,39 +257,41 @@ func (s step) run() (PartitionState, error) {
 
 // join makes the guest the partition's first replica, and thereby its preferred leader.
 func (s step) join() (PartitionState, error) {
-	if err := checkJoin(s.View, s.now, s.guestID, s.Stored.Address); err != nil {
+	if err := checkJoin(s.View, s.there, s.guestID, s.Stored.Address); err != nil {
 		return PartitionWaiting, err
 	}
-	hosts := s.View.HostsOf(s.now, s.guestID)
-	first := s.View.Partitions[messages.TopicPartition{Topic: s.now.Topic}]
-	wasCreatedWithGuest := s.now.LeaderEpoch == 0 && slices.Contains(s.now.Replicas, s.guestID)
+
+	hosts := s.View.HostsOf(s.there, s.guestID)
+	first := s.View.Partitions[messages.TopicPartition{Topic: s.there.Topic}]
+	wasCreatedWithGuest := s.there.LeaderEpoch == 0 && slices.Contains(s.there.Replicas, s.guestID)
 	switch {
-	case len(s.stored().Lineage) > 0 || isMoving(s.now, s.guestID):
+	case len(s.stored().Lineage) > 0 || isMoving(s.there, s.guestID):
 	case wasCreatedWithGuest && len(without(first.Removing, s.guestID)) > 0: // see planGrowth
 		hosts = hosts[:min(len(hosts), max(1, intendedHostCount(first, s.guestID)))]
 	case s.topic.adopted == nil: // a target that cannot cordon the guest may have chosen it in place of a host
-		hosts = addHosts(s.View, s.guestID, s.now, int(s.Stored.ReplicationFactor))
+		hosts = addHosts(s.View, s.guestID, s.there, int(s.Stored.ReplicationFactor))
 	}
-	s.requests.place.join(s.now, s.guestID, hosts)
+
+	s.requests.place.join(s.there, s.guestID, hosts)
 	return PartitionJoining, nil
 }
 
 func (s step) stored() messages.TargetPartition {
-	stored := s.Stored.Partitions[s.now.TopicPartition]
-	stored.Topic = s.now.Topic
-	stored.Partition = s.now.Partition
+	stored := s.Stored.Partitions[s.there.TopicPartition]
+	stored.Topic = s.there.Topic
+	stored.Partition = s.there.Partition
 	if len(stored.Lineage) == 0 {
-		stored.ProducerMask = messages.ProducerMask(s.topic.SourceID, s.now.TopicID)
+		stored.ProducerMask = messages.ProducerMask(s.topic.SourceID, s.there.TopicID)
 	}
 	return stored
 }
 
 // leave takes the guest out of the partition's replicas and ISR. Another broker must be in the ISR.
 func (s step) leave() PartitionState {
-	switch removal, ok := s.View.Removal(s.now, s.guestID); {
+	switch removal, ok := s.View.Removal(s.there, s.guestID); {
 	case ok:
 		s.steer.Reassign = append(s.steer.Reassign, removal)
-	case slices.Contains(s.now.ISR, s.guestID):
+	case slices.Contains(s.there.ISR, s.guestID):
 		// Kafka completes the reassignment only once all other replicas are in sync.
 		s.fenceGuest = true
 	default:
@@ -286,11 +300,11 @@ func (s step) leave() PartitionState {
 	return PartitionLeaving
 }
 
-func (s step) isAlone() bool { return len(without(s.now.ISR, s.guestID)) == 0 }
+func (s step) isAlone() bool { return len(without(s.there.ISR, s.guestID)) == 0 }
 
 // resign ends the guest's leader epoch. An unregistered host stays among the replicas, because it may return.
 func (s step) resign() (PartitionState, error) {
-	if s.isAlone() || len(s.View.MissingHosts(s.now, s.guestID)) > 0 {
+	if s.isAlone() || len(s.View.MissingHosts(s.there, s.guestID)) > 0 {
 		s.fenceGuest = true
 	} else {
 		s.leave()
@@ -301,13 +315,13 @@ func (s step) resign() (PartitionState, error) {
 // takeOver makes the guest the leader in place of one of the target's own brokers.
 func (s step) takeOver(log Log) (PartitionState, error) {
 	switch {
-	case s.part.comparedIn != s.now.LeaderEpoch:
-		return s.askToCompare(log, []int32{s.now.Leader})
-	case slices.Contains(s.now.ISR, s.guestID):
-		s.steer.Elect = append(s.steer.Elect, s.now.TopicPartition)
+	case s.part.comparedIn != s.there.LeaderEpoch:
+		return s.askToCompare(log, []int32{s.there.Leader})
+	case slices.Contains(s.there.ISR, s.guestID):
+		s.steer.Elect = append(s.steer.Elect, s.there.TopicPartition)
 		return PartitionElecting, nil
 	}
-	s.follow.Ends = append(s.follow.Ends, kraft.LogEnd{Replica: s.now.LeaderReplica(), Offset: s.part.hostEnd})
+	s.follow.Ends = append(s.follow.Ends, kraft.LogEnd{Replica: s.there.LeaderReplica(), Offset: s.part.hostEnd})
 	return PartitionFollowing, nil
 }
 
@@ -315,38 +329,47 @@ func (s step) takeOver(log Log) (PartitionState, error) {
 func (s step) open(log Log) (PartitionState, error) {
 	part := s.part
 	stored := s.stored()
-	epoch := s.now.LeaderEpoch
+	epoch := s.there.LeaderEpoch
+
 	// The comparison is valid only if no other leader epoch came between it and the guest's.
 	compared := part.comparedIn != messages.NoEpoch && part.comparedIn >= epoch-1
 	isStored := stored.Epoch() >= epoch
+
 	switch {
 	case compared && isStored && part.leaderEpoch == epoch:
 		s.startServing(log)
 		return PartitionOpening, nil
-	case isStored, !compared && !s.isAlone():
+	case isStored: // the epoch may have been served, so it cannot begin again at another offset
+		return s.resign()
+	case !compared && !s.isAlone(): // a host takes over, and its log is compared
 		return s.resign()
 	case !compared:
-		return s.askToCompare(log, slices.Sorted(maps.Keys(part.isrOf(s.now, s.View).Live)))
+		return s.askToCompare(log, slices.Sorted(maps.Keys(part.isrOf(s.there, s.View).Live)))
 	case part.prefix.refills && !s.isAlone(): // no broker may be elected while it lacks committed records
-		s.steer.ISR = append(s.steer.ISR, kraft.ISRChange{Current: s.now})
+		s.steer.ISR = append(s.steer.ISR, kraft.ISRChange{Current: s.there})
 		return PartitionOpening, nil
 	}
+
 	part.leader = nil
 	part.leaderEpoch = epoch
+
 	next := Lineage{TargetPartition: stored, From: part.prefix.end}
-	if len(stored.Lineage) == 0 || next.From <= log.Start {
+	isFirstEpoch := len(stored.Lineage) == 0
+	if isFirstEpoch || next.From <= log.Start {
 		next.From = messages.NoOffset
 	}
-	if len(stored.Lineage) == 0 && part.adopted != nil {
-		next.Lineage, next.KeepBelow, next.Divergence = part.adopted.Epochs, part.adopted.KeepBelow,
-			part.adopted.Summary()
-	}
-	if len(stored.Lineage) == 0 {
+	if isFirstEpoch {
 		next.TakenIn = epoch
 	}
-	if s.isReturn() && next.Replicas == nil {
-		next.Replicas = without(s.now.Replicas, s.guestID)
+	if isFirstEpoch && part.adopted != nil {
+		next.Lineage = part.adopted.Epochs
+		next.KeepBelow = part.adopted.KeepBelow
+		next.Divergence = part.adopted.Summary()
 	}
+	if s.isReturn() && next.Replicas == nil {
+		next.Replicas = without(s.there.Replicas, s.guestID)
+	}
+
 	next.Lineage = ExtendLineage(next.Lineage, epoch, part.prefix.end, log.Start)
 	s.lineages.Partitions = append(s.lineages.Partitions, next)
 	return PartitionOpening, nil
@@ -358,18 +381,20 @@ func (s step) startServing(log Log) {
 	cut := s.part.prefix.end
 	joinAt := s.part.prefix.end
 	if s.isAlone() {
-		if log.Frozen && s.Stored.Feeds() && !s.topic.stored.Taken {
+		awaitsLimit := log.Frozen && s.Stored.Feeds() && !s.topic.stored.Taken
+		if awaitsLimit {
 			return
 		}
 		joinAt = log.Limit
 		s.part.released = mark{log.Limit, log.Generation} // no sync cycle could complete before a broker has joined
 	}
+
 	s.part.leader = NewLeader(cut, joinAt, s.Now)
 	s.part.comparedIn = messages.NoEpoch
 	s.part.servedFrom = cut
 	s.part.readBack.next = min(s.part.readBack.next, cut)
 	s.serves = true
-	s.cycles.noteCut(s.now.TopicPartition, cut)
+	s.cycles.noteCut(s.there.TopicPartition, cut)
 }
 
 // lead checks that the local log still begins with the records that were served to the target, and maintains the ISR.
@@ -380,19 +405,20 @@ func (s step) lead(log Log) (PartitionState, error) {
 	case !s.part.isIntact(log):
 		return s.askToCheckPrefix(log)
 	}
-	isr := s.part.isrOf(s.now, s.View)
+
+	isr := s.part.isrOf(s.there, s.View)
 	members, changed := s.part.leader.NextISR(isr, log.End, s.Now)
 	switch {
 	case changed:
-		change := kraft.ISRChange{Current: s.now}
+		change := kraft.ISRChange{Current: s.there}
 		for _, id := range members {
 			change.Followers = append(change.Followers, kraft.Registration{BrokerID: id, Epoch: isr.Live[id]})
 		}
 		s.steer.ISR = append(s.steer.ISR, change)
 		s.waiting = true
 	case s.part.leader.Silent(s.Now):
-		return PartitionServing,
-			fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
+		err := fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
+		return PartitionServing, err
 	}
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)
 }
@@ -400,13 +426,14 @@ func (s step) lead(log Log) (PartitionState, error) {
 // committed returns the offset below which every broker that can lead a partition has the local records, or false if
 // that is unknown.
 func (p *pass) committed(tp messages.TopicPartition) (offset int64, known bool) {
-	now, exists := p.View.Partitions[tp]
+	there, exists := p.View.Partitions[tp]
 	log, read := p.logs.Of[tp]
 	if !exists || !read {
 		return 0, false
 	}
-	part := p.partition(now)
-	if !part.leads(now) || !part.isIntact(log) || len(part.isrOf(now, p.View).Members) == 0 {
+
+	part := p.partition(there)
+	if !part.leads(there) || !part.isIntact(log) || len(part.isrOf(there, p.View).Members) == 0 {
 		return 0, false
 	}
 	return part.leader.HighWatermark(), true

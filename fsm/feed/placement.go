@@ -24,8 +24,11 @@ func newPlacer(view *kraft.Snapshot, guest int32, topic string) *placer {
 		return id == guest || view.Brokers[id].Guest || view.Brokers[id].Cordoned()
 	})
 	return &placer{
-		brokers: view.Brokers, hosts: hosts, start: int(crc32.ChecksumIEEE([]byte(topic)) >> 8),
-		leaders: map[int32]int{}, replicas: map[int32]int{},
+		brokers:  view.Brokers,
+		hosts:    hosts,
+		start:    int(crc32.ChecksumIEEE([]byte(topic)) >> 8),
+		leaders:  map[int32]int{},
+		replicas: map[int32]int{},
 	}
 }
 
@@ -73,14 +76,14 @@ func (pl *placer) cost(host int32, chosen []int32) []int {
 
 // addHosts adds running hosts to those of an existing partition until it has count of them, or none is left. A
 // reassignment to a stopped broker would not complete.
-func addHosts(view *kraft.Snapshot, guest int32, now kraft.Partition, count int) []int32 {
-	hosts := view.HostsOf(now, guest)
+func addHosts(view *kraft.Snapshot, guest int32, there kraft.Partition, count int) []int32 {
+	hosts := view.HostsOf(there, guest)
 	if len(hosts) >= count {
 		return hosts
 	}
-	pl := newPlacer(view, guest, now.Topic)
+	pl := newPlacer(view, guest, there.Topic)
 	pl.hosts = slices.DeleteFunc(pl.hosts, func(id int32) bool { return !view.Brokers[id].Live() })
-	return pl.fill(hosts, count, now.Partition)
+	return pl.fill(hosts, count, there.Partition)
 }
 
 // planGrowth places the partitions that a topic lacks on the target. Kafka requires that each has as many replicas as
@@ -91,11 +94,13 @@ func planGrowth(view *kraft.Snapshot, guest int32, t topic) (_ Growth, ok bool) 
 	for n := range t.there.Partitions {
 		pl.count(view.HostsOf(view.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}], guest))
 	}
+
 	first := view.Partitions[messages.TopicPartition{Topic: t.Name}]
 	required := len(without(first.Replicas, guest))
 	if required > len(pl.hosts) {
 		return Growth{}, false
 	}
+
 	g := Growth{Topic: t.Name, Count: t.Partitions}
 	for n := t.there.Partitions; n < t.Partitions; n++ {
 		replicas := pl.fill(nil, required, n)
@@ -108,6 +113,6 @@ func planGrowth(view *kraft.Snapshot, guest int32, t topic) (_ Growth, ok bool) 
 	return g, true
 }
 
-func intendedHostCount(now kraft.Partition, guest int32) int {
-	return len(without(now.Intended(), guest))
+func intendedHostCount(there kraft.Partition, guest int32) int {
+	return len(without(there.Intended(), guest))
 }

@@ -35,6 +35,7 @@ func (p *pass) rejoinTopics() {
 	if len(p.adoption.topics) > 0 { // an adoption moves offsets back, which the next sync cycle must see
 		p.cycles.readBackAt = time.Time{}
 	}
+
 	holds := ConfigChanges{}
 	var ready []topic
 	for t := range p.topicsThat(p.mayRejoin) {
@@ -47,6 +48,7 @@ func (p *pass) rejoinTopics() {
 	if len(holds) > 0 && p.isFree(laneConfigs) {
 		p.start(laneConfigs, &SetConfigs{Locks: holds}, nil)
 	}
+
 	if len(ready) == 0 || p.lanes[laneLineages].busy {
 		return
 	}
@@ -58,6 +60,7 @@ func (p *pass) rejoinTopics() {
 		change.Adopted = append(change.Adopted, p.readopted(t))
 		p.forgetTopic(t)
 	}
+
 	for i, t := range change.Topics {
 		if rejoins[t.Name] {
 			change.Topics[i] = messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: t.TargetID}
@@ -72,6 +75,7 @@ func (p *pass) mayRejoin(t topic) bool {
 	if t.state != TopicTaken || p.promoted || p.adoption.catchesUp {
 		return false
 	}
+
 	for tp := range t.partitions {
 		log := p.logs.Of[tp]
 		hasCaughtUp := t.Mirrored && !log.Writable && log.CompleteAt > 0
@@ -80,18 +84,23 @@ func (p *pass) mayRejoin(t topic) bool {
 			return false
 		}
 	}
+
 	awaitsConfigs := t.Mirrored && t.ConfigsPending
-	isMarked := p.originals.known != nil && p.originals.known[t.there.ID].CompleteAt == 0
-	return !awaitsConfigs && isMarked && p.hasLeft(t)
+	return !awaitsConfigs && p.originals.marksIncomplete(t) && p.hasLeft(t)
 }
 
 // readopted returns the adoption of a taken topic. It keeps what an earlier adoption has kept.
 func (p *pass) readopted(t topic) messages.AdoptedTopic {
 	next := messages.AdoptedTopic{
-		Name: t.Name, TargetID: t.there.ID, Partitions: t.there.Partitions,
-		Kept: t.kept(), Retention: messages.RetentionOf(p.configs(t)),
+		Name:       t.Name,
+		TargetID:   t.there.ID,
+		Partitions: t.there.Partitions,
+		Kept:       t.kept(),
+		Retention:  messages.RetentionOf(p.configs(t)),
 		Compacted:  slices.Contains(messages.ParseList(t.there.Configs[config.CleanupPolicy]), "compact"),
-		HandedOver: true, WasLocked: true, Rewound: t.stored.Rewound,
+		HandedOver: true,
+		WasLocked:  true,
+		Rewound:    t.stored.Rewound,
 	}
 	next.GuestEpochs = next.GuestSpans(p.Stored.Partitions)
 	if earlier := t.adopted; earlier != nil {

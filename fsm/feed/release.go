@@ -32,26 +32,31 @@ func (p *pass) beginRelease() {
 	if r := g.current; r != nil && slices.ContainsFunc(r.final, func(name string) bool { return !ready[name] }) {
 		g.current = nil
 	}
+
 	if len(ready) == 0 {
 		p.readyAt = time.Time{}
 		return
 	}
+
 	if p.readyAt.IsZero() {
 		p.readyAt = p.Now
 	}
 	p.waiting = true
+
 	waited := p.Now.Sub(p.readyAt)
 	names := slices.Sorted(maps.Keys(ready))
 	// The wait for ACLs and quotas is limited, because they must not block a failover. The status reports those that
 	// cannot be copied.
 	copiesAccess := !p.access.syncedSince(p.readyAt)
+	awaitsRest := (incomplete || copiesAccess) && waited < releasePatience
+
 	switch r := g.current; {
-	case (incomplete || copiesAccess) && waited < releasePatience, waited < logStartPatience &&
-		!p.hostsHaveLogStarts(names):
+	case awaitsRest:
+	case waited < logStartPatience && !p.hostsHaveLogStarts(names):
 	case r == nil || !slices.Equal(r.final, names):
 		g.current = &cycle{final: names}
-	case r.step != cycleComplete:
-	case r.err != nil && waited < 2*releasePatience:
+	case r.step != cycleComplete: // the last offsets are being copied
+	case r.err != nil && waited < 2*releasePatience: // the next decision copies them again
 		g.current = nil
 	default:
 		var notes []string
@@ -82,13 +87,16 @@ func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
 			resultsMissing = resultsMissing || !p.logs.Of[messages.TopicPartition{Topic: t.Name}].Progress
 		}
 	}
-	if resultsMissing && (len(ready) == 0 || p.readyAt.IsZero() || p.Now.Sub(p.readyAt) < releasePatience) {
+
+	hasWaitedEnough := len(ready) > 0 && !p.readyAt.IsZero() && p.Now.Sub(p.readyAt) >= releasePatience
+	if resultsMissing && !hasWaitedEnough {
 		return ready, incomplete
 	}
+
 	for t := range p.topicsThat(func(t topic) bool { return t.state == TopicDraining }) {
 		for tp := range t.partitions {
-			if now, exists := p.View.Partitions[tp]; exists && p.logs.Of[tp].Final {
-				p.release(p.partition(now), p.logs.Of[tp])
+			if there, exists := p.View.Partitions[tp]; exists && p.logs.Of[tp].Final {
+				p.release(p.partition(there), p.logs.Of[tp])
 			}
 		}
 	}
@@ -98,8 +106,10 @@ func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
 func (p *pass) isComplete(t topic) bool {
 	complete := p.hasEnoughInSync(t)
 	for tp := range t.partitions {
+		log := p.logs.Of[tp]
 		copied, known := p.copied(tp)
-		complete = complete && known && p.logs.Of[tp].Final && copied >= p.logs.Of[tp].Limit
+		hasAllRecords := known && log.Final && copied >= log.Limit
+		complete = complete && hasAllRecords
 	}
 	return complete
 }
@@ -107,9 +117,10 @@ func (p *pass) isComplete(t topic) bool {
 // hasEnoughInSync reports whether the partitions that the guest serves could accept writes once it has left.
 func (p *pass) hasEnoughInSync(t topic) bool {
 	for tp := range t.partitions {
-		now := p.View.Partitions[tp]
-		if inSync, needed := len(without(now.ISR, p.guestID)), p.minISR(t, now); now.Leader == p.guestID &&
-			inSync < needed {
+		there := p.View.Partitions[tp]
+		inSync := len(without(there.ISR, p.guestID))
+		needed := t.neededInSync(there, p.guestID)
+		if there.Leader == p.guestID && inSync < needed {
 			p.note(t.Name, fmt.Errorf("partition %d has %d of the %d in-sync replicas that writes need on the target",
 				tp.Partition, inSync, needed))
 			return false
@@ -118,8 +129,9 @@ func (p *pass) hasEnoughInSync(t topic) bool {
 	return true
 }
 
-func (p *pass) minISR(t topic, now kraft.Partition) int {
-	return max(1, min(t.MinISR, len(without(now.Replicas, p.guestID))))
+// neededInSync returns how many hosts must be in the ISR of a partition for it to accept writes without the guest.
+func (t topic) neededInSync(there kraft.Partition, guest int32) int {
+	return max(1, min(t.MinISR, len(without(there.Replicas, guest))))
 }
 
 // hostsHaveLogStarts reports whether the hosts have received the topics' local log start offsets. After the guest has
@@ -146,6 +158,7 @@ func (p *pass) unlockTopics() {
 			unlocked = append(unlocked, t.Name)
 			continue
 		}
+
 		a.Topics = append(a.Topics, t.Name)
 		for tp := range t.partitions {
 			a.Leaders = append(a.Leaders, p.View.Partitions[tp].LeaderReplica())
@@ -156,16 +169,17 @@ func (p *pass) unlockTopics() {
 			a.Changes[t.Name] = changes
 		}
 	}
+
 	for t := range p.topicsThat(func(t topic) bool { return p.isGivenBack(t) && t.isLocked() && p.hasLeft(t) }) {
 		a.Topics = append(a.Topics, t.Name)
-		a.Changes[t.Name] = kraft.Original{
-			Configs:   t.adopted.Replaced,
-			Retention: t.adopted.Retention,
-		}.Unlock(t.there.Configs)
+		original := kraft.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}
+		a.Changes[t.Name] = original.Unlock(t.there.Configs)
 	}
+
 	if len(unlocked) > 0 {
 		p.store(messages.ChangeTarget{Topics: p.storedTopics(unlocked, messages.TargetReleased)})
 	}
+
 	p.waiting = p.waiting || len(a.Topics) > 0
 	f := p.Feed
 	if len(a.Topics) > 0 && p.isFree(laneUnlock) {
@@ -181,33 +195,46 @@ func (p *pass) unlockTopics() {
 // hasLeft reports whether the target's own brokers lead all partitions of a topic without the guest.
 func (p *pass) hasLeft(t topic) bool {
 	for tp := range t.partitions {
-		now, exists := p.View.Partitions[tp]
-		_, removable := p.View.Removal(now, p.guestID)
-		hasGuest := removable || slices.Contains(now.ISR, p.guestID)
-		if exists && (now.Leader < 0 || hasGuest) {
+		there, exists := p.View.Partitions[tp]
+		_, removable := p.View.Removal(there, p.guestID)
+		hasGuest := removable || slices.Contains(there.ISR, p.guestID)
+		if exists && (there.Leader < 0 || hasGuest) {
 			return false
 		}
 	}
 	return true
 }
 
+// isUnfinished reports whether the feed still has work to do on a topic.
+func (p *pass) isUnfinished(t topic) bool {
+	switch {
+	case t.state == TopicTaken:
+		return !p.hasLeft(t)
+	case t.state == TopicAwaited:
+		return true
+	case p.isGivenBack(t) && t.isLocked():
+		return true
+	case !t.isManaged():
+		return false
+	}
+
+	// Even a target that is being removed unlocks the topics whose handover has been stored.
+	awaitsUnlock := t.state == TopicReleasing && t.Moves
+	return p.Stored.Feeds() || awaitsUnlock || !p.hasLeft(t)
+}
+
 // end unregisters the guest once no topic needs it. It then ends the target, if the target is being removed or all
 // topics have been handed over.
 func (p *pass) end() {
-	unfinished := func(t topic) bool {
-		if t.state == TopicTaken {
-			return !p.hasLeft(t)
-		}
-		return t.state == TopicAwaited || (p.isGivenBack(t) && t.isLocked()) ||
-			(t.isManaged() && (p.Stored.Feeds() || (t.state == TopicReleasing && t.Moves) || !p.hasLeft(t)))
-	}
-	if slices.ContainsFunc(p.topics, unfinished) || !p.stopGuest() {
+	if slices.ContainsFunc(p.topics, p.isUnfinished) || !p.stopGuest() {
 		return
 	}
+
 	change := messages.ChangeTarget{Phase: messages.TargetRemoved, Topics: p.storedTopics(nil, "")}
 	if strays := p.strays(); len(strays) > 0 {
 		change.Notes = []string{describeStrays(strays, p.guestID)}
 	}
+
 	remains := func(t topic) bool {
 		mayReturn := t.stored.Taken && !t.Retired
 		isMoving := t.Moves && t.state != TopicReleased

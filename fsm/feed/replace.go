@@ -34,19 +34,21 @@ func (p *pass) replaceTopics() {
 	if p.promoted || p.adoption.mustWait {
 		return
 	}
+
 	save := &SaveTopics{}
 	deletion := &DeleteTopics{IDs: map[string]messages.TopicID{}}
 	for t := range p.topicsThat(isReplaced) {
 		p.waiting = true
 		if !p.saved[t.there.ID] {
 			for n := range t.there.Partitions {
-				now := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
-				save.Leaders = append(save.Leaders, now.LeaderReplica())
+				there := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
+				save.Leaders = append(save.Leaders, there.LeaderReplica())
 			}
 		} else if len(deletion.IDs) < topicsAtOnce {
 			deletion.IDs[t.Name] = t.there.ID
 		}
 	}
+
 	saved := p.saved
 	if len(save.Leaders) > 0 && p.isFree(laneSave) {
 		p.start(laneSave, save, func(time.Time) {
@@ -67,14 +69,17 @@ func (p *pass) replaceTopics() {
 }
 
 // describeConflicts returns a risk for the topics whose names are taken on the target.
-func (p *pass) describeConflicts() []protection.Finding {
+func (p reporter) describeConflicts() []protection.Finding {
 	names := namesOf(p.topicsThat(func(t topic) bool { return t.state == TopicBlocked }))
 	if len(names) == 0 {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindTargetConflict, Risk: true, Topics: names,
-		Text: "the target has another topic of that name, so it gets neither this one nor any group offsets",
-		Fix:  "To move that topic's records to the quarantine and replace it, run kagami target add --replace TOPICS.",
+		Kind:   protection.KindTargetConflict,
+		Risk:   true,
+		Topics: names,
+		Text:   "the target has another topic of that name, so it gets neither this one nor any group offsets",
+		Fix: "To move that topic's records to the quarantine and replace it, " +
+			"run kagami target add --replace TOPICS.",
 	}}
 }

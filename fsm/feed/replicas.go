@@ -17,8 +17,8 @@ import (
 )
 
 // isMoving reports whether a reassignment is adding or removing hosts.
-func isMoving(now kraft.Partition, guest int32) bool {
-	return len(without(slices.Concat(now.Adding, now.Removing), guest)) > 0
+func isMoving(there kraft.Partition, guest int32) bool {
+	return len(without(slices.Concat(there.Adding, there.Removing), guest)) > 0
 }
 
 // checkJoin returns an error if the guest cannot be put in front of a partition's intended hosts. address is that of
@@ -26,22 +26,23 @@ func isMoving(now kraft.Partition, guest int32) bool {
 //
 // A request that only reorders the replicas leaves a running reassignment as it is. After one that adds the guest,
 // Kafka waits for the guest alone, and would remove the old replicas before the new ones have the records.
-func checkJoin(view *kraft.Snapshot, now kraft.Partition, guest int32, address string) error {
-	if cordoned := view.CordonedHosts(now, guest); len(cordoned) > 0 {
+func checkJoin(view *kraft.Snapshot, there kraft.Partition, guest int32, address string) error {
+	if cordoned := view.CordonedHosts(there, guest); len(cordoned) > 0 {
 		return fmt.Errorf("the guest cannot join it while broker %d is cordoned; "+
 			"move the replica to another broker, or remove cordoned.log.dirs there", cordoned[0])
 	}
-	for _, id := range without(now.Replicas, guest) {
+	for _, id := range without(there.Replicas, guest) {
 		// It gives the stray back, and must not count as a host.
 		if other := view.Brokers[id]; other.Guest && other.Live() {
 			return fmt.Errorf("the target has assigned it to broker %d, which is the guest of another mirror", id)
 		}
 	}
-	addsGuest := !slices.Contains(now.Replicas, guest) || slices.Contains(now.Adding, guest)
-	removesCopy := slices.ContainsFunc(without(now.Removing, guest), view.IsRegistered)
-	if (addsGuest && removesCopy) || len(view.HostsOf(now, guest)) == 0 {
+
+	addsGuest := !slices.Contains(there.Replicas, guest) || slices.Contains(there.Adding, guest)
+	removesCopy := slices.ContainsFunc(without(there.Removing, guest), view.IsRegistered)
+	if (addsGuest && removesCopy) || len(view.HostsOf(there, guest)) == 0 {
 		plan := fmt.Sprintf(`{"partitions":[{"topic":%q,"partition":%d,"replicas":%s}]}`,
-			now.Topic, now.Partition, strings.ReplaceAll(fmt.Sprint(now.Intended()), " ", ","))
+			there.Topic, there.Partition, strings.ReplaceAll(fmt.Sprint(there.Intended()), " ", ","))
 		return fmt.Errorf("the guest cannot join it during its reassignment; wait for that, or cancel it with "+
 			"echo %s > move.json && kafka-reassign-partitions.sh --bootstrap-server %s "+
 			"--cancel --preserve-throttles --reassignment-json-file move.json",
@@ -63,28 +64,29 @@ func describeReplicas(view *kraft.Snapshot, guest int32, topics iter.Seq[topic])
 	}
 	for _, text := range slices.Sorted(maps.Keys(byText)) {
 		notes = append(notes, protection.Finding{
-			Kind: protection.KindTargetReplicas, Topics: slices.Compact(byText[text]), Text: text,
+			Kind:   protection.KindTargetReplicas,
+			Topics: slices.Compact(byText[text]),
+			Text:   text,
 		})
 	}
 	return notes
 }
 
-func replicaFaults(view *kraft.Snapshot, guest int32, t topic, now kraft.Partition) (texts []string) {
+func replicaFaults(view *kraft.Snapshot, guest int32, t topic, there kraft.Partition) (texts []string) {
 	const repair = "with kafka-reassign-partitions.sh"
-	for _, id := range view.MissingHosts(now, guest) {
+	for _, id := range view.MissingHosts(there, guest) {
 		texts = append(texts, fmt.Sprintf("its replicas on broker %d of the target are missing, because that broker "+
 			"was unregistered; a handover leaves them out, so assign others %s", id, repair))
 	}
-	for _, id := range view.CordonedHosts(now, guest) {
+	for _, id := range view.CordonedHosts(there, guest) {
 		texts = append(texts, fmt.Sprintf("broker %d of the target is cordoned, so a handover leaves the guest, "+
 			"broker %d, among the replicas; uncordon it or leave it out, and remove the guest %s", id, guest, repair))
 	}
-	if id, found := lostDestination(view, now, guest); found {
-		texts = append(texts,
-			fmt.Sprintf("a reassignment on the target cannot complete, because it was adding broker %d "+
-				"when that was unregistered; cancel it and begin another %s", id, repair))
+	if id, found := lostDestination(view, there, guest); found {
+		texts = append(texts, fmt.Sprintf("a reassignment on the target cannot complete, because it was adding "+
+			"broker %d when that was unregistered; cancel it and begin another %s", id, repair))
 	}
-	if t.adopted == nil && now.Leader == guest && len(now.Replicas)-1 < int(t.ReplicationFactor) {
+	if t.adopted == nil && there.Leader == guest && len(there.Replicas)-1 < int(t.ReplicationFactor) {
 		texts = append(texts, fmt.Sprintf("it has partitions with fewer than %d replicas on the target's brokers; "+
 			"assign more %s", t.ReplicationFactor, repair))
 	}
@@ -97,6 +99,7 @@ func (a *Place) grow(view *kraft.Snapshot, guest int32, t topic) error {
 		a.Grow = append(a.Grow, g)
 		return nil
 	}
+
 	first := view.Partitions[messages.TopicPartition{Topic: t.Name}]
 	hosts := view.HostsOf(first, guest)
 	canShrink := len(view.MissingHosts(first, guest)) > 0 && len(hosts) > 0 && !isMoving(first, guest)
@@ -107,17 +110,17 @@ func (a *Place) grow(view *kraft.Snapshot, guest int32, t topic) error {
 		"add or uncordon one, or give partition 0 fewer replicas", len(without(first.Replicas, guest)))
 }
 
-func (a *Place) join(now kraft.Partition, guest int32, hosts []int32) {
+func (a *Place) join(there kraft.Partition, guest int32, hosts []int32) {
 	replicas := slices.Concat([]int32{guest}, hosts)
-	a.Join = append(a.Join, kraft.Assignment{TopicPartition: now.TopicPartition, Replicas: replicas})
+	a.Join = append(a.Join, kraft.Assignment{TopicPartition: there.TopicPartition, Replicas: replicas})
 }
 
 // lostDestination returns a host that was unregistered while a reassignment was adding it. Once the guest's next
 // request has left that host out, Kafka lists it as both adding and removing, and waits forever even if the broker
 // returns. The guest does not cancel the move, which could remove replicas that a handover needs.
-func lostDestination(view *kraft.Snapshot, now kraft.Partition, guest int32) (host int32, found bool) {
-	for _, id := range without(now.Adding, guest) {
-		if !view.IsRegistered(id) || slices.Contains(now.Removing, id) {
+func lostDestination(view *kraft.Snapshot, there kraft.Partition, guest int32) (host int32, found bool) {
+	for _, id := range without(there.Adding, guest) {
+		if !view.IsRegistered(id) || slices.Contains(there.Removing, id) {
 			return id, true
 		}
 	}

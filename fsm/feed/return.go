@@ -18,7 +18,8 @@ import (
 
 const (
 	// The clusters are compared every checkInterval, and every switchCheckInterval while a switchover waits.
-	checkInterval, switchCheckInterval = 10 * time.Second, time.Second
+	checkInterval       = 10 * time.Second
+	switchCheckInterval = time.Second
 	// commitGrace is how long an open transaction may take to commit once this cluster rejects writes.
 	commitGrace = time.Second
 )
@@ -56,11 +57,27 @@ type ReturnStatus struct {
 
 func (p *pass) isReturn() bool { return p.Stored.Return != nil }
 
-func (p *pass) decideReturn() {
+// returnPass is one decision about a return. It has the rules that do not apply to a standing target.
+type returnPass struct {
+	*pass
+	copies map[messages.TopicPartition]Copy // see [ReturnStatus]
+}
+
+func (p *returnPass) decideReturn() {
+	switch {
+	case p.hasGuestLeft() && p.Stored.Runs() && p.Stored.Step() == messages.ReturnReleasing:
+		p.finishReturn()
+		return
+	case p.blind || p.Stored.Phase.Ended():
+		p.note("", p.Unready)
+		return
+	}
+
 	p.observeView()
 	p.sortTopics()
 	p.storeTopics()
 	p.syncOriginals()
+
 	// No log is truncated for a return whose other topics cannot be created.
 	isMissing := func(t messages.TargetTopic) bool { return t.TargetID.IsZero() }
 	if p.registered || !slices.ContainsFunc(p.Stored.Topics, isMissing) {
@@ -70,9 +87,11 @@ func (p *pass) decideReturn() {
 	p.replaceTopics()
 	p.syncConfigs()
 	p.unlockTopics()
+
 	p.passLogStarts()
 	p.verifyAll()
 	p.measureCopies()
+
 	switch step := p.Stored.Step(); {
 	case step == messages.ReturnReleasing:
 		p.leaveReleased()
@@ -87,7 +106,7 @@ func (p *pass) decideReturn() {
 }
 
 // lastCheck returns nil unless the clusters have been compared since the operator's last request.
-func (p *pass) lastCheck() *CheckReturn {
+func (p *returnPass) lastCheck() *CheckReturn {
 	if p.returning.checkedRevision != p.Stored.Revision {
 		return nil
 	}
@@ -95,7 +114,7 @@ func (p *pass) lastCheck() *CheckReturn {
 }
 
 // checkReturn looks for what would stall the switchover, while applications can still write.
-func (p *pass) checkReturn() {
+func (p *returnPass) checkReturn() {
 	r := &p.returning
 	last := p.lastCheck()
 	a := &CheckReturn{Groups: p.Stored.Return.SwitchesOver}
@@ -109,6 +128,7 @@ func (p *pass) checkReturn() {
 			return
 		}
 	}
+
 	revision := p.Stored.Revision
 	if p.isIdle(laneCheck) {
 		p.start(laneCheck, a, func(now time.Time) {
@@ -120,7 +140,7 @@ func (p *pass) checkReturn() {
 }
 
 // fenceWrites makes this cluster reject writes, once the verification has nearly caught up.
-func (p *pass) fenceWrites() {
+func (p *returnPass) fenceWrites() {
 	last := p.lastCheck()
 	if last == nil || !p.Stored.Return.SwitchesOver {
 		return
@@ -129,21 +149,20 @@ func (p *pass) fenceWrites() {
 		p.note("", errors.New(plan.DescribeUndecided(plan.Names(last.Undecided))))
 		return
 	}
+
 	hasPassed := last.Err == nil && p.Now.Sub(p.returning.checkedAt) <= switchCheckInterval
-	if hasPassed && p.allCopies(func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }) {
-		holdings := p.holdings(func(h *messages.PartitionHolding) {
-			h.VerifiedTo = p.copies[h.TopicPartition].Verified
-		})
-		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{
-			Fence:    true,
-			Decided:  last.Decided,
-			Holdings: holdings,
-		}})
+	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
+	if !hasPassed || !p.allCopies(isReady) {
+		return
 	}
+
+	holdings := p.holdings(func(h *messages.PartitionHolding) { h.VerifiedTo = p.copies[h.TopicPartition].Verified })
+	change := &messages.ReturnChange{Fence: true, Decided: last.Decided, Holdings: holdings}
+	p.store(messages.ChangeTarget{Return: change})
 }
 
 // holdings returns the stored holdings of all partitions after a change.
-func (p *pass) holdings(change func(*messages.PartitionHolding)) (all []messages.PartitionHolding) {
+func (p *returnPass) holdings(change func(*messages.PartitionHolding)) (all []messages.PartitionHolding) {
 	for _, t := range p.topics {
 		for tp := range t.partitions {
 			h := messages.PartitionHolding{TopicPartition: tp, Holding: p.Stored.Partitions[tp].Holding}
@@ -156,7 +175,7 @@ func (p *pass) holdings(change func(*messages.PartitionHolding)) (all []messages
 
 // drain ends the open transactions, waits until the target has everything, and copies the group offsets. It then
 // releases all topics at once, after which not even a removal makes them writable on this cluster.
-func (p *pass) drain() {
+func (p *returnPass) drain() {
 	r := &p.returning
 	p.waiting = true
 	isComplete := func(tp messages.TopicPartition, c Copy) bool { return c.IsSafe && c.Verified >= r.ends[tp] }
@@ -182,17 +201,18 @@ func (p *pass) drain() {
 		})
 		p.store(messages.ChangeTarget{
 			Topics: p.storedTopics(namesOf(slices.Values(p.topics)), messages.TargetReleasing),
-			Notes:  r.groups.Notes, Return: &messages.ReturnChange{Holdings: holdings},
+			Notes:  r.groups.Notes,
+			Return: &messages.ReturnChange{Holdings: holdings},
 		})
 	}
 }
 
-func (p *pass) sortedPartitions() []messages.TopicPartition {
+func (p *returnPass) sortedPartitions() []messages.TopicPartition {
 	return slices.SortedFunc(maps.Keys(p.copies), messages.TopicPartition.Compare)
 }
 
 // endTransactions finds the final offsets. It aborts the transactions that have not ended within commitGrace.
-func (p *pass) endTransactions() {
+func (p *returnPass) endTransactions() {
 	r := &p.returning
 	if len(r.open) > 0 {
 		p.note("", fmt.Errorf("the transactions of producers %v are still open on this cluster", r.open))
@@ -200,6 +220,7 @@ func (p *pass) endTransactions() {
 	if !p.isFree(laneGroups) {
 		return
 	}
+
 	a := &SettleLogs{Partitions: p.sortedPartitions()}
 	if p.Now.Sub(r.openSince) >= commitGrace {
 		a.Abort = r.open
@@ -216,7 +237,7 @@ func (p *pass) endTransactions() {
 	})
 }
 
-func (p *pass) copyGroups() {
+func (p *returnPass) copyGroups() {
 	if !p.isFree(laneGroups) {
 		return
 	}
@@ -231,25 +252,27 @@ func (p *pass) copyGroups() {
 	})
 }
 
-func (p *pass) describeReturn() (s Status) {
-	s.Problem, _ = p.describeProblems()
+func (p *returnPass) describeReturn() (s Status) {
+	report := reporter{p.pass}
+	s.Problem, _ = report.describeProblems()
 	s.Return.Copies = p.copies
 	if p.copies == nil || !p.Stored.Feeds() || p.Stored.Step() == messages.ReturnReleasing {
 		return s
 	}
+
 	for _, t := range p.topics {
 		for tp := range t.partitions {
 			if err := p.copies[tp].Failure; err != nil {
 				s.Return.Failed = true
-				s.Problem = fmt.Sprintf("partition %s has failed: %s; run kagami target remove, "+
-					"and then kagami reverse",
-					tp, kraft.Explain(err))
+				s.Problem = fmt.Sprintf("partition %s has failed: %s; "+
+					"run kagami target remove, and then kagami reverse", tp, kraft.Explain(err))
 				return s
 			}
 		}
 	}
+
 	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin
-	for _, f := range p.describeGuest() {
+	for _, f := range report.describeGuest() {
 		s.Problem = cmp.Or(s.Problem, f.Text)
 	}
 	return s

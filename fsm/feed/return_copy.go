@@ -68,11 +68,12 @@ func (c *pace) isQuick(copied int64, now time.Time) bool {
 
 // passLogStarts passes the local log start offsets on to the target. A return needs no sync cycle for this, because
 // the target gets no group offsets until the end.
-func (p *pass) passLogStarts() {
+func (p *returnPass) passLogStarts() {
 	for t := range p.topicsThat(topic.isFollowed) {
 		for tp := range t.partitions {
-			if part, log := p.partition(p.View.Partitions[tp]), p.logs.Of[tp]; part.isIntact(log) &&
-				log.Start > part.logStart {
+			part := p.partition(p.View.Partitions[tp])
+			log := p.logs.Of[tp]
+			if part.isIntact(log) && log.Start > part.logStart {
 				part.logStart = log.Start
 				p.cycles.raisedAt = p.Now
 			}
@@ -81,10 +82,11 @@ func (p *pass) passLogStarts() {
 }
 
 // verifyAll reads all partitions back in turn, once the switchover has been requested.
-func (p *pass) verifyAll() {
+func (p *returnPass) verifyAll() {
 	if !p.Stored.Return.SwitchesOver {
 		return
 	}
+
 	v := &p.verifier
 	reading := 0
 	for _, part := range p.partitions {
@@ -92,6 +94,7 @@ func (p *pass) verifyAll() {
 			reading++
 		}
 	}
+
 	if len(v.queue) == 0 {
 		for t := range p.topicsThat(topic.isFollowed) {
 			v.queue = slices.AppendSeq(v.queue, t.partitions)
@@ -108,30 +111,33 @@ func (p *pass) verifyAll() {
 
 // measureCopies sets p.copies, and notes when the target has caught up. Applications keep writing, so it repeatedly
 // takes the local log ends as a goal, and waits until the target has reached them.
-func (p *pass) measureCopies() {
+func (p *returnPass) measureCopies() {
 	r := &p.returning
 	if r.goal == nil || len(r.goal.Of) < len(p.logs.Of) {
 		r.goal = p.logs
 	}
+
 	p.copies = map[messages.TopicPartition]Copy{}
 	hasReached := true
+	hasLogStarts := p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime
 	for _, t := range p.topics {
 		isHealthy := t.isFollowed() && t.isLocked() && p.hasEnoughInSync(t)
 		for tp := range t.partitions {
-			c := p.describeCopy(t, tp, isHealthy && p.Now.Sub(p.cycles.raisedAt) >= hostFetchTime)
+			c := p.describeCopy(t, tp, isHealthy && hasLogStarts)
 			p.copies[tp] = c
 			goal, known := r.goal.Of[tp]
 			hasGoal := known && c.Copied >= min(goal.End, c.LocalEnd)
 			hasReached = hasReached && isHealthy && hasGoal
 		}
 	}
+
 	if hasReached {
 		r.caughtUpAt = r.goal.Began
 		r.goal = p.logs
 	}
 }
 
-func (p *pass) allCopies(holds func(messages.TopicPartition, Copy) bool) bool {
+func (p *returnPass) allCopies(holds func(messages.TopicPartition, Copy) bool) bool {
 	for tp, c := range p.copies {
 		if !holds(tp, c) {
 			return false
@@ -140,7 +146,7 @@ func (p *pass) allCopies(holds func(messages.TopicPartition, Copy) bool) bool {
 	return true
 }
 
-func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Copy {
+func (p *returnPass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Copy {
 	c := Copy{
 		State:      PartitionLeft,
 		LocalStart: messages.NoOffset,
@@ -153,6 +159,7 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 		c.LocalStart = log.Start
 		c.LocalEnd = log.End
 	}
+
 	switch {
 	case t.state == TopicReleased:
 		return c
@@ -169,11 +176,13 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 		c.Failure = errors.New("the topic was unlocked on the target while the guest did not lead it")
 		return c
 	}
+
 	part := p.partition(p.View.Partitions[tp])
 	r := &part.readBack
 	c.State = part.state
 	c.Problem = cmp.Or(part.problem, r.pace.err)
 	c.Failure = part.difference
+
 	copied, known := p.copied(tp)
 	if part.state != PartitionServing {
 		return c
@@ -186,6 +195,7 @@ func (p *pass) describeCopy(t topic, tp messages.TopicPartition, isSafe bool) Co
 	if !p.Stored.Return.SwitchesOver {
 		return c
 	}
+
 	c.Verified = min(r.next, copied)
 	c.IsSafe = isSafe && cmp.Or(part.problem, c.Failure) == nil
 	if c.Verified >= r.pace.goal {

@@ -42,7 +42,7 @@ func (t topic) isReleasedKey(key string) bool {
 func (p *pass) hasGuestLeft() bool { return p.isReturn() && p.Stored.Return.Left }
 
 // leaveReleased unregisters the guest once all topics are unlocked.
-func (p *pass) leaveReleased() {
+func (p *returnPass) leaveReleased() {
 	if p.count(TopicReleasing) == 0 && p.stopGuest() && p.deleteOriginals() {
 		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Leave: true}, Notes: p.describeLeftovers()})
 	}
@@ -50,7 +50,7 @@ func (p *pass) leaveReleased() {
 
 // finishReturn changes the target's ACLs, unless the return is being removed. That comes last and needs no view of the
 // target, because the ACLs may deny the guest's user further access.
-func (p *pass) finishReturn() {
+func (p *returnPass) finishReturn() {
 	switch r := &p.returning; {
 	case !p.Stored.Feeds():
 		p.store(messages.ChangeTarget{Phase: messages.TargetRemoved})
@@ -66,13 +66,13 @@ func (p *pass) finishReturn() {
 	}
 }
 
-func (p *pass) describeLeftovers() []string {
+func (p *returnPass) describeLeftovers() []string {
 	if len(p.assigned) == 0 {
 		return nil
 	}
 	var names []string
-	for _, now := range p.assigned {
-		names = append(names, now.TopicPartition.String())
+	for _, there := range p.assigned {
+		names = append(names, there.TopicPartition.String())
 	}
 	slices.Sort(names)
 	return []string{fmt.Sprintf("broker %d is still among the replicas of %s on the target; "+
@@ -81,14 +81,15 @@ func (p *pass) describeLeftovers() []string {
 
 // abort cleans up the target of a return that was removed before its release. The removal itself has made the topics
 // writable on this cluster.
-func (p *pass) abort() {
+func (p *returnPass) abort() {
 	p.waiting = true
 	switch r := &p.returning; {
 	case r.restored:
 		p.store(messages.ChangeTarget{Phase: messages.TargetRemoved})
 	case p.hasGuestLeft():
 		p.restoreConfigs()
-	case !p.hasLeftAll() || !p.stopGuest():
+	case !p.hasLeftAll():
+	case !p.stopGuest():
 	case r.inspected == nil:
 		p.inspect()
 	default:
@@ -98,21 +99,22 @@ func (p *pass) abort() {
 
 // hasLeftAll reports whether the guest has left all partitions. It is false until the view shows the effect of earlier
 // requests, which could still add the guest to a partition, set a lock or commit offsets.
-func (p *pass) hasLeftAll() bool {
+func (p *returnPass) hasLeftAll() bool {
 	for _, l := range []lane{lanePlace, laneConfigs, laneGroups} {
 		if p.lanes[l].busy || p.ViewAt.Before(p.lanes[l].notBefore) {
 			return false
 		}
 	}
-	isAssigned := func(now kraft.Partition) bool {
-		_, removable := p.View.Removal(now, p.guestID)
-		return p.topic(now.Topic).isOurs() && removable && !p.dependsOnGuest(now)
+
+	isAssigned := func(there kraft.Partition) bool {
+		_, removable := p.View.Removal(there, p.guestID)
+		return p.topic(there.Topic).isOurs() && removable && !p.dependsOnGuest(there)
 	}
 	hasGuest := func(t topic) bool { return t.isManaged() && !p.hasLeft(t) }
 	return !slices.ContainsFunc(p.assigned, isAssigned) && !slices.ContainsFunc(p.topics, hasGuest)
 }
 
-func (p *pass) inspect() {
+func (p *returnPass) inspect() {
 	a := &Inspect{}
 	for t := range p.topicsThat(topic.isOurs) {
 		for tp := range t.partitions {
@@ -124,6 +126,7 @@ func (p *pass) inspect() {
 			}
 		}
 	}
+
 	r := &p.returning
 	if p.isFree(laneCompare) {
 		p.start(laneCompare, a, func(time.Time) {
@@ -147,6 +150,7 @@ func (i *Inspection) With(host HostLog) error {
 		}
 		endsWithCopy = slices.Contains(p.GuestEpochs(), last.LeaderEpoch)
 	}
+
 	wasEmptied := host.Start == host.End && p.TargetStart < p.TargetEnd
 	p.End = host.End
 	p.HasEnd = true
@@ -157,7 +161,7 @@ func (i *Inspection) With(host HostLog) error {
 
 // storeInspection stores what the partitions hold. A topic that may have only part of the records keeps its lock. It
 // gets no new one, because the operator may have taken it back into use.
-func (p *pass) storeInspection(a *Inspect) {
+func (p *returnPass) storeInspection(a *Inspect) {
 	found := map[messages.TopicPartition]messages.Holding{}
 	touched := map[string]bool{}
 	for _, i := range a.Partitions {
@@ -168,6 +172,7 @@ func (p *pass) storeInspection(a *Inspect) {
 		h.Holding = cmp.Or(found[h.TopicPartition], h.Holding)
 		h.Missing = !p.topic(h.Topic).isOurs()
 	})}
+
 	var unlocked []string
 	for t := range p.topicsThat(topic.isOurs) {
 		switch isIntact := t.adopted != nil && !t.adopted.WasLocked && !touched[t.Name]; {
@@ -178,6 +183,7 @@ func (p *pass) storeInspection(a *Inspect) {
 			unlocked = append(unlocked, t.Name)
 		}
 	}
+
 	notes := p.describeLeftovers()
 	if unreplaced := namesOf(p.topicsThat(p.hasConsent)); len(unreplaced) > 0 {
 		notes = append(notes, "the target's own topics of these names were to be replaced, and stay locked; "+
@@ -190,7 +196,7 @@ func (p *pass) storeInspection(a *Inspect) {
 	p.store(messages.ChangeTarget{Return: change, Notes: notes})
 }
 
-func (p *pass) restoreConfigs() {
+func (p *returnPass) restoreConfigs() {
 	a := &Unlock{Changes: ConfigChanges{}}
 	for t := range p.topicsThat(topic.isOurs) {
 		changes := differingConfigs(p.configs(t), t.there, isLockKey)
@@ -203,13 +209,15 @@ func (p *pass) restoreConfigs() {
 			delete(changes, messages.LockCompression)
 			continue
 		}
+
 		a.Topics = append(a.Topics, t.Name)
 		for tp := range t.partitions {
-			if now, exists := p.View.Partitions[tp]; exists && now.Leader >= 0 {
-				a.Leaders = append(a.Leaders, now.LeaderReplica())
+			if there, exists := p.View.Partitions[tp]; exists && there.Leader >= 0 {
+				a.Leaders = append(a.Leaders, there.LeaderReplica())
 			}
 		}
 	}
+
 	r := &p.returning
 	if p.isFree(laneUnlock) {
 		p.start(laneUnlock, a, func(time.Time) { r.restored = a.Err == nil && len(a.ByTopic) == 0 })

@@ -33,6 +33,7 @@ func (b ReturnGroups) Merge(
 	for _, g := range b.Local {
 		local[g.Name] = g
 	}
+
 	all := maps.Collect(maps.All(b.Theirs))
 	maps.Copy(all, local)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -49,11 +50,12 @@ func (b ReturnGroups) Merge(
 				g.Offsets = append(g.Offsets, o)
 			}
 		}
+
 		for _, o := range b.Theirs[name].Offsets {
 			p := partitions[o.TopicPartition]
 			switch {
 			case replaced[o.TopicPartition]:
-			case !g.Share && (consumed[o.Topic] || (b.Rewound[o.Topic] && b.IsMirrored(name))):
+			case !g.Share && consumed[o.Topic], !g.Share && b.Rewound[o.Topic] && b.IsMirrored(name):
 				g.Offsets = append(g.Offsets, kraft.GroupOffset{
 					TopicPartition: o.TopicPartition,
 					Offset:         messages.NoOffset,
@@ -62,13 +64,16 @@ func (b ReturnGroups) Merge(
 				kept = append(kept, name)
 				// Commit the offset again even if its value stays the same. That removes its leader epoch,
 				// which may not exist in the copied log.
+				mayHaveLostEpoch := o.Offset > p.CopyFrom || p.CopyFrom == 0
 				// A share group may also have acknowledged records of the tail above its start offset.
-				if o.Offset > p.CopyFrom || p.CopyFrom == 0 || (g.Share && p.DivergedAt < p.TargetEnd) {
+				mayHaveReadTail := g.Share && p.DivergedAt < p.TargetEnd
+				if mayHaveLostEpoch || mayHaveReadTail {
 					o.Offset = min(o.Offset, p.DivergedAt)
 					g.Offsets = append(g.Offsets, o)
 				}
 			}
 		}
+
 		slices.SortFunc(g.Offsets, func(x, y kraft.GroupOffset) int { return x.Compare(y.TopicPartition) })
 		if len(g.Offsets) > 0 {
 			commits = append(commits, g)

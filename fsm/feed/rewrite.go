@@ -26,10 +26,12 @@ func Rewrite(p messages.TargetPartition, batches []byte) (_ []byte, last *batch.
 		case h.LastOffset()-first >= math.MaxInt32 || h.BeginsJump():
 			return batches[:len(batches)-len(rest)], last, nil
 		}
+
 		// A new CRC would hide corruption, and a follower would refetch a corrupt batch forever.
 		if err := batch.CheckCRC(b); err != nil {
 			return nil, nil, err
 		}
+
 		if len(p.Lineage) > 0 {
 			batch.SetOffsetAndEpoch(b, h.BaseOffset, EpochAt(p.Lineage, h.BaseOffset))
 		}

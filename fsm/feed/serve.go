@@ -55,16 +55,19 @@ type Limiter struct {
 func (l Limiter) Limit(t *metadata.Topic, partition int32, local LocalLog) Log {
 	log := Log{LocalLog: local, Limit: local.End}
 	end, hasPoint := l.Point[t.Name].Partitions[partition]
+	mayBeStopping := !t.IsMirrored() || log.Writable || !l.Stored.Feeds()
+
 	switch {
 	case l.Stored.Moves(t) && log.Writable:
 		log.Final = true
-	case !t.IsMirrored() || log.Writable || !l.Stored.Feeds() || l.PointErr != nil: // a stop may be under way
+	case mayBeStopping, l.PointErr != nil:
 		log.Limit = l.Earlier.Of[messages.TopicPartition{Topic: t.Name, Partition: partition}].Limit
 		log.Frozen = true
 	case hasPoint:
 		log.Limit = end
 		log.CompleteAt = min(log.CompleteAt, l.Point[t.Name].At)
 	}
+
 	log.Limit = max(log.Start, min(log.Limit, log.End))
 	return log
 }
@@ -82,17 +85,17 @@ func (part *partition) limit(log Log) int64 {
 
 // Offsets describes a partition that the guest serves, and fails with [messages.ErrNotLeader] for any other.
 func (f *Feed) Offsets(view *kraft.Snapshot, tp messages.TopicPartition) (messages.GuestOffsets, error) {
-	now := view.Partitions[tp]
+	there := view.Partitions[tp]
 	log, known := f.logs.Of[tp]
-	part := f.partitions[partitionKey{now.TopicID, now.Partition}]
-	if !known || part == nil || !part.leads(now) {
+	part := f.partitions[partitionKey{there.TopicID, there.Partition}]
+	if !known || part == nil || !part.leads(there) {
 		return messages.GuestOffsets{}, messages.ErrNotLeader
 	}
 	return messages.GuestOffsets{
 		Start:         log.Start,
 		End:           log.Limit,
 		HighWatermark: max(log.Start, part.leader.HighWatermark()),
-		LeaderEpoch:   now.LeaderEpoch,
+		LeaderEpoch:   there.LeaderEpoch,
 	}, nil
 }
 
@@ -118,29 +121,35 @@ func (f *Feed) Fetch(
 	req messages.FollowerFetch, view *kraft.Snapshot, target *metadata.Target, at time.Time,
 ) (Response, error) {
 	tp := messages.TopicPartition{Topic: view.Names[req.TopicID], Partition: req.Partition}
-	now := view.Partitions[tp]
+	there := view.Partitions[tp]
 	stored := target.Partitions[tp]
 	part := f.partitions[partitionKey{req.TopicID, req.Partition}]
 	log, known := f.logs.Of[tp]
-	if !known || part == nil || now.TopicID != req.TopicID || now.LeaderEpoch != req.LeaderEpoch ||
-		stored.Epoch() != req.LeaderEpoch || !part.leads(now) ||
-		!slices.Contains(now.Replicas, req.Broker) || view.Brokers[req.Broker].Epoch != req.BrokerEpoch {
+	if !known || part == nil || there.TopicID != req.TopicID {
 		return Response{}, messages.ErrNotLeader
 	}
-	if epoch, end, diverges := Diverges(stored.Lineage, Position{Offset: req.Offset, LastEpoch: req.LastEpoch},
-		log.Start); diverges {
-		return Response{FollowerRead: messages.FollowerRead{
-			Truncate:       true,
-			DivergingEpoch: epoch,
-			TruncateTo:     end,
-		}}, nil
+
+	// The target's controller, the stored lineage and this feed must all be in the request's leader epoch.
+	leadsInEpoch := there.LeaderEpoch == req.LeaderEpoch && stored.Epoch() == req.LeaderEpoch && part.leads(there)
+	// A request from before a broker's restart says nothing about the log that it has now.
+	isFromReplica := slices.Contains(there.Replicas, req.Broker) && view.Brokers[req.Broker].Epoch == req.BrokerEpoch
+	if !leadsInEpoch || !isFromReplica {
+		return Response{}, messages.ErrNotLeader
 	}
-	part.leader.Fetched(req.Broker, req.Offset, part.isrOf(now, view), at)
+
+	position := Position{Offset: req.Offset, LastEpoch: req.LastEpoch}
+	if epoch, end, diverges := Diverges(stored.Lineage, position, log.Start); diverges {
+		truncation := messages.FollowerRead{Truncate: true, DivergingEpoch: epoch, TruncateTo: end}
+		return Response{FollowerRead: truncation}, nil
+	}
+
+	part.leader.Fetched(req.Broker, req.Offset, part.isrOf(there, view), at)
 	var r Response
 	r.HighWatermark = part.leader.HighWatermark()
 	if part.logStart > stored.KeepBelow {
 		r.LogStart = min(part.logStart, r.HighWatermark, req.Offset)
 	}
+
 	lacksOlder := req.Offset < stored.KeepBelow && part.logStart <= stored.KeepBelow
 	switch limit := part.limit(log); {
 	case !part.isIntact(log): // the next decision checks the local log
@@ -169,10 +178,13 @@ func (f *Feed) Fetch(
 func (f *Feed) Served(r *Read, last *batch.Header, err error) bool {
 	part := r.part
 	part.readErr = err
-	if err != nil || part.prefix == nil || part.prefix.generation != r.Generation ||
-		part.comparedIn != messages.NoEpoch {
+
+	isSameLog := part.prefix != nil && part.prefix.generation == r.Generation
+	wasComparedAgain := part.comparedIn != messages.NoEpoch
+	if err != nil || !isSameLog || wasComparedAgain {
 		return false
 	}
+
 	if last != nil && last.LastOffset() >= part.prefix.end {
 		part.prefix = &Prefix{end: last.LastOffset() + 1, last: last, generation: r.Generation}
 	}

@@ -24,8 +24,10 @@ const (
 	StalledAfter = 15 * time.Second
 	// If the guest loses its registration removalsMax times within removalsWindow, the status gets a note. Each loss
 	// pauses the copy for a moment, which the window shows.
-	removalsMax, removalsWindow = 3, time.Hour
-	differencesShown            = 50
+	removalsMax    = 3
+	removalsWindow = time.Hour
+
+	differencesShown = 50
 )
 
 // Status is what a decision has found out about the target. It must not be modified.
@@ -55,16 +57,19 @@ type TopicStatus struct {
 	Committed []int64
 }
 
-func (p *pass) describe() Status {
-	if p.isReturn() {
-		return p.describeReturn()
-	}
+// reporter describes the outcome of a decision, and tracks how long its problems have lasted. It starts no action.
+type reporter struct{ *pass }
+
+// describe returns the status of a standing target.
+func (p reporter) describe() Status {
 	s := Status{Topics: map[string]TopicStatus{}, CycleAt: p.cycles.completeAt}
 	if p.beganAt.IsZero() {
 		p.beganAt = p.Now
 	}
+
 	hasSeenGroups := !s.CycleAt.IsZero() && (p.earlier.checked || !p.adoption.truncates)
 	s.Checked = !p.access.syncedAt.IsZero() && (hasSeenGroups || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
+
 	for _, t := range p.topics {
 		if t.isManaged() {
 			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
@@ -74,12 +79,15 @@ func (p *pass) describe() Status {
 			s.CycleAt = time.Time{}
 		}
 	}
+
 	s.Problem, s.Findings = p.describeProblems()
 	if !p.Stored.Feeds() {
 		return s
 	}
+
 	s.Remaining = p.remaining()
-	s.Findings = slices.Concat(p.describeConflicts(), s.Findings, p.describeCatchUp(), p.describeEarlierGroups())
+	s.Findings = slices.Concat(p.describeConflicts(), s.Findings)
+	s.Findings = slices.Concat(s.Findings, p.catchUp.findings(p.adoption), p.describeEarlierGroups())
 	var short protection.Finding
 	if p.Unready == nil {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
@@ -87,11 +95,14 @@ func (p *pass) describe() Status {
 		short, _ = protection.Find(s.Findings, protection.KindTargetISR)
 		p.addUnderReplicated(&s)
 	}
+
 	for _, t := range p.Topics {
-		if short.Names(t.Name) || (s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil) {
+		hasProblem := s.Problem != "" && cmp.Or(p.problems[""], p.problems[t.Name]) != nil
+		if short.Names(t.Name) || hasProblem {
 			s.Stuck = append(s.Stuck, t.Name)
 		}
 	}
+
 	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.describeUndeletable(), p.access.findings)
 	if len(s.Topics) > 0 {
 		s.Findings = append(s.Findings, p.cycles.findings()...)
@@ -106,7 +117,7 @@ func (p *pass) describe() Status {
 
 // lastCommitted returns [TopicStatus].Committed. While the target is down, the last known offsets remain, so that local
 // retention can continue below them.
-func (p *pass) lastCommitted(t topic) []int64 {
+func (p reporter) lastCommitted(t topic) []int64 {
 	offsets := make([]int64, t.Partitions)
 	for tp := range t.partitions {
 		part := p.partitions[partitionKey{t.there.ID, tp.Partition}]
@@ -114,14 +125,18 @@ func (p *pass) lastCommitted(t topic) []int64 {
 		if part == nil || !read {
 			continue
 		}
+
 		if offset, known := p.committed(tp); known && p.View.Partitions[tp].TopicID == t.there.ID {
 			part.committed = mark{offset, log.Generation}
 		}
 		if part.committed.generation == log.Generation { // the local log cannot have been truncated since
 			offsets[tp.Partition] = part.committed.offset
 		}
-		p.cycles.outrun = p.cycles.outrun ||
-			(part.cycle != nil && part.cycle.Generation == log.Generation && log.Start > part.committed.offset)
+
+		hasHadCycle := part.cycle != nil && part.cycle.Generation == log.Generation
+		if hasHadCycle && log.Start > part.committed.offset {
+			p.cycles.outrun = true
+		}
 	}
 	return offsets
 }
@@ -143,12 +158,13 @@ func (f *Feed) Progress(guest int32) (out []messages.TargetProgress) {
 				row.LocalEnd = log.End
 				row.Limit = log.Limit
 			}
-			if now, exists := f.view.Partitions[tp]; exists && t.isOurs() {
-				row.InSync, row.MinISR = slices.Sorted(slices.Values(without(now.ISR, guest))), max(1,
-					min(t.MinISR, len(without(now.Replicas, guest))))
+			if there, exists := f.view.Partitions[tp]; exists && t.isOurs() {
+				row.InSync = slices.Sorted(slices.Values(without(there.ISR, guest)))
+				row.MinISR = t.neededInSync(there, guest)
 			}
-			if part := f.partitions[partitionKey{t.there.ID, tp.Partition}]; part != nil && t.isManaged() &&
-				t.state != TopicTaken {
+
+			part := f.partitions[partitionKey{t.there.ID, tp.Partition}]
+			if part != nil && t.isManaged() && t.state != TopicTaken {
 				part.addProgress(&row)
 			}
 			if t.isFollowed() {
@@ -181,15 +197,21 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 func (g *cycles) findings() []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
 		{
-			Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.active,
-			Text: "members run on the target, so offsets are not copied there; stop them",
+			Kind:   protection.KindTargetGroups,
+			Risk:   true,
+			Groups: g.skipped.active,
+			Text:   "members run on the target, so offsets are not copied there; stop them",
 		},
 		{
-			Kind: protection.KindTargetGroups, Risk: true, Groups: g.skipped.denied,
-			Text: "offsets are not copied to the target; grant the guest's user READ on each group there",
+			Kind:   protection.KindTargetGroups,
+			Risk:   true,
+			Groups: g.skipped.denied,
+			Text:   "offsets are not copied to the target; grant the guest's user READ on each group there",
 		},
 		{
-			Kind: protection.KindTargetGroups, Risk: true, Groups: g.pending,
+			Kind:   protection.KindTargetGroups,
+			Risk:   true,
+			Groups: g.pending,
 			Text: "there are offsets in an open transaction on the target, so consumers would not start there; " +
 				plan.PendingAdvice,
 		},
@@ -217,7 +239,7 @@ func (since problemTimes) dropBrief(problems map[string]error, now time.Time) {
 }
 
 // describeProblems returns [Status].Problem, and a risk if the problems have lasted.
-func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
+func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 	if (len(p.problems) == 0 && !p.waiting) || p.stalledAt.IsZero() {
 		p.stalledAt = p.Now
 	}
@@ -227,14 +249,16 @@ func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 	if len(topics) == 0 || mayPass {
 		return "", nil
 	}
+
 	problem = kraft.Explain(p.problems[topics[0]])
 	if errors.Is(p.problems[topics[0]], kraft.ErrTopicDenied) {
-		problem = "the guest's user lacks permissions there; grant it CREATE, READ, ALTER and ALTER_CONFIGS " +
-			"on the topic"
+		problem = "the guest's user lacks permissions there; " +
+			"grant it CREATE, READ, ALTER and ALTER_CONFIGS on the topic"
 	}
 	if p.Now.Sub(p.stalledAt) < StalledAfter {
 		return problem, nil
 	}
+
 	f := protection.Finding{
 		Kind:  protection.KindTargetStalled,
 		Risk:  true,
@@ -246,17 +270,20 @@ func (p *pass) describeProblems() (problem string, _ []protection.Finding) {
 	}
 	// Any group may have written to the missing topics.
 	if len(f.Topics) > 0 && p.count(TopicAwaited)+p.count(TopicBlocked) > 0 {
-		f.Text, f.For = f.Text+"; until then, the target gets no group offsets for any topic",
-			namesOf(p.topicsThat(topic.isFollowed))
+		f.Text += "; until then, the target gets no group offsets for any topic"
+		f.For = namesOf(p.topicsThat(topic.isFollowed))
 	}
 	return problem, []protection.Finding{f}
 }
 
-func (p *pass) describeISRs() []protection.Finding {
+func (p reporter) describeISRs() []protection.Finding {
 	short := namesOf(p.topicsThat(func(t topic) bool {
 		for tp := range t.partitions {
-			if now, exists := p.View.Partitions[tp]; exists && t.isFollowed() &&
-				len(without(now.ISR, p.guestID)) < p.minISR(t, now) {
+			there, exists := p.View.Partitions[tp]
+			if !exists || !t.isFollowed() {
+				continue
+			}
+			if len(without(there.ISR, p.guestID)) < t.neededInSync(there, p.guestID) {
 				return true
 			}
 		}
@@ -266,25 +293,31 @@ func (p *pass) describeISRs() []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindTargetISR, Risk: true, Topics: short,
+		Kind:   protection.KindTargetISR,
+		Risk:   true,
+		Topics: short,
 		Text: "there are fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for " +
 			"the target's brokers",
 	}}
 }
 
-func (p *pass) describeGuest() (findings []protection.Finding) {
+func (p reporter) describeGuest() (findings []protection.Finding) {
 	strays := p.strays()
 	if len(strays) == 0 || p.strayedAt.IsZero() {
 		p.strayedAt = p.Now
 	}
 	if p.Now.Sub(p.strayedAt) >= StalledAfter {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetGuest, Risk: true, Text: describeStrays(strays, p.guestID),
+			Kind:        protection.KindTargetGuest,
+			Risk:        true,
+			Text:        describeStrays(strays, p.guestID),
 			GenericText: "partitions of other topics on the target have the guest among their replicas",
 		})
 	}
-	if times := p.Guest.RemovedAt; len(times) >= removalsMax &&
-		p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow {
+
+	times := p.Guest.RemovedAt
+	isRemovedOften := len(times) >= removalsMax && p.Now.Sub(times[len(times)-removalsMax]) < removalsWindow
+	if isRemovedOften {
 		findings = append(findings, protection.Finding{
 			Kind: protection.KindTargetGuest,
 			Text: "something keeps unregistering the guest from the target, as Strimzi does with brokers that it " +
@@ -294,7 +327,7 @@ func (p *pass) describeGuest() (findings []protection.Finding) {
 	return findings
 }
 
-func (p *pass) describeDifferences() (findings []protection.Finding) {
+func (p reporter) describeDifferences() (findings []protection.Finding) {
 	for t := range p.topicsThat(topic.isFollowed) {
 		var text string
 		if strings.EqualFold(t.there.Configs[config.RemoteStorageEnable], "true") {

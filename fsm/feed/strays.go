@@ -13,9 +13,9 @@ import (
 )
 
 func assignedTo(broker int32, view *kraft.Snapshot) (partitions []kraft.Partition) {
-	for _, now := range view.Partitions {
-		if slices.Contains(now.Replicas, broker) {
-			partitions = append(partitions, now)
+	for _, there := range view.Partitions {
+		if slices.Contains(there.Replicas, broker) {
+			partitions = append(partitions, there)
 		}
 	}
 	slices.SortFunc(partitions, func(a, b kraft.Partition) int { return a.Compare(b.TopicPartition) })
@@ -25,14 +25,14 @@ func assignedTo(broker int32, view *kraft.Snapshot) (partitions []kraft.Partitio
 // strays returns the partitions of other topics that have the guest among their replicas, in order.
 func (p *pass) strays() (strays []kraft.Partition) {
 	isStray := false
-	for i, now := range p.assigned {
-		if i == 0 || now.TopicID != p.assigned[i-1].TopicID {
-			stored := p.Stored.Named(now.Topic)
-			isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[now.Topic])
-			isStray = stored.TargetID != now.TopicID && !isNew
+	for i, there := range p.assigned {
+		if i == 0 || there.TopicID != p.assigned[i-1].TopicID {
+			stored := p.Stored.Named(there.Topic)
+			isNew := stored.Name != "" && stored.TargetID.IsZero() && hasWriteLock(p.View.Topics[there.Topic])
+			isStray = stored.TargetID != there.TopicID && !isNew
 		}
 		if isStray {
-			strays = append(strays, now)
+			strays = append(strays, there)
 		}
 	}
 	return strays
@@ -40,34 +40,34 @@ func (p *pass) strays() (strays []kraft.Partition) {
 
 // giveBackStrays replaces the guest with a host in each stray.
 func (p *pass) giveBackStrays(r *requests) {
-	for _, now := range p.strays() {
-		switch wanted := now.Intended(); {
+	for _, there := range p.strays() {
+		switch wanted := there.Intended(); {
 		case slices.Contains(wanted, p.guestID):
 			count := len(wanted)
-			if hasWriteLock(p.View.Topics[now.Topic]) { // the guest was an extra replica, or another feed adds hosts
+			if hasWriteLock(p.View.Topics[there.Topic]) { // the guest was an extra replica, or another feed adds hosts
 				count = 1
 			}
-			hosts := addHosts(p.View, p.guestID, now, count)
+			hosts := addHosts(p.View, p.guestID, there, count)
 			if len(hosts) > 0 {
 				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{
-					TopicPartition: now.TopicPartition,
+					TopicPartition: there.TopicPartition,
 					Replicas:       hosts,
 				})
 			}
-		case now.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
-		case now.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
-			change := kraft.ISRChange{Current: now}
+		case there.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
+		case there.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
+			change := kraft.ISRChange{Current: there}
 			for _, id := range wanted {
 				if b := p.View.Brokers[id]; b.Live() {
 					change.Followers = append(change.Followers, b.Registration)
 				}
 			}
-			if len(change.Followers) > len(without(now.ISR, p.guestID)) {
+			if len(change.Followers) > len(without(there.ISR, p.guestID)) {
 				r.steer.ISR = append(r.steer.ISR, change)
 			} else {
 				r.fenceGuest = r.fenceGuest || len(change.Followers) > 0
 			}
-		case len(without(now.ISR, p.guestID)) > 0: // the new host must copy from a broker that has the records
+		case len(without(there.ISR, p.guestID)) > 0: // the new host must copy from a broker that has the records
 			r.fenceGuest = true
 		}
 	}
@@ -75,8 +75,8 @@ func (p *pass) giveBackStrays(r *requests) {
 
 func describeStrays(strays []kraft.Partition, guest int32) string {
 	var names []string
-	for _, now := range strays {
-		names = append(names, now.TopicPartition.String())
+	for _, there := range strays {
+		names = append(names, there.TopicPartition.String())
 	}
 	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, "+
 		"among their replicas, and writes to them can hang; "+

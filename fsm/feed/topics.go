@@ -101,11 +101,18 @@ func (p *pass) sortTopics() {
 		if own, err := strconv.Atoi(t.kept()[config.MinInsyncReplicas]); err == nil {
 			t.MinISR = own
 		}
-		if t.isOurs() && t.stored.Stage == messages.TargetFed && !p.isGivenBack(t) && p.wasPromoted(t) {
+
+		isStoredAsFed := t.isOurs() && t.stored.Stage == messages.TargetFed
+		if isStoredAsFed && !p.isGivenBack(t) && p.wasPromoted(t) {
 			t.stored.Stage = messages.TargetPromoted
 		}
-		p.topics[i], p.promoted = t, p.promoted || (t.isOurs() && t.stored.Stage == messages.TargetPromoted)
+		if t.isOurs() && t.stored.Stage == messages.TargetPromoted {
+			p.promoted = true
+		}
+		p.topics[i] = t
 	}
+
+	// A promoted topic affects the states of the others, so those come second.
 	for i := range p.topics {
 		p.topics[i].state = p.classify(&p.topics[i])
 	}
@@ -134,8 +141,11 @@ func (p *pass) wasPromoted(t topic) bool {
 		return false
 	}
 	for n := range t.there.Partitions {
-		now := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
-		if part := p.partition(now); part.hasOwnRecords || (!t.isLocked() && !(p.live && part.leads(now))) {
+		there := p.View.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}]
+		part := p.partition(there)
+		guestLeads := p.live && part.leads(there)
+		mayAcceptWrites := !t.isLocked() && !guestLeads
+		if part.hasOwnRecords || mayAcceptWrites {
 			return true
 		}
 	}
@@ -149,10 +159,13 @@ func (p *pass) classify(t *topic) TopicState {
 	if p.isReturn() { // it creates a topic only once
 		wanted = p.Stored.Feeds() && t.stored.TargetID.IsZero()
 	}
+	// A promoted topic is fed again only once the target has deleted it, and all other promoted topics.
+	mayBeFedAgain := wanted && !t.isOurs() && !p.promoted
+
 	switch stage := t.stored.Stage; {
 	case stage == messages.TargetReleased:
 		return TopicReleased
-	case stage == messages.TargetPromoted && (t.isOurs() || !wanted || p.promoted):
+	case stage == messages.TargetPromoted && !mayBeFedAgain:
 		return TopicPromoted
 	case t.isOurs():
 		return p.classifyPresent(*t)
@@ -239,6 +252,7 @@ func (f *Feed) configs(t topic) map[string]string {
 		maps.Copy(configs, t.adopted.Decided)
 		return configs
 	}
+
 	if len(f.unsupported)+len(t.kept()) == 0 {
 		return t.Configs
 	}
@@ -267,8 +281,10 @@ func (p *pass) placeTopics(r *requests) {
 		switch {
 		case t.state == TopicAwaited:
 			isStored := t.stored.Name != "" && t.stored == p.Stored.Named(t.Name)
+			isDue := isStored && t.there.ID.IsZero()
 			// A live guest is cordoned, so it gets no replicas by chance.
-			if isStored && t.there.ID.IsZero() && (!p.registered || p.live) && len(r.place.Create) < topicsAtOnce {
+			sparesGuest := !p.registered || p.live
+			if isDue && sparesGuest && len(r.place.Create) < topicsAtOnce {
 				t.Configs = p.configs(t)
 				r.place.Create = append(r.place.Create, t.PlannedTopic)
 			}
@@ -304,7 +320,9 @@ func (p *pass) deleteTopics() {
 			a.IDs[t.Name] = t.there.ID
 		}
 	}
-	if len(a.IDs) == 0 || !p.live || p.promoted || !p.isFree(laneDelete) {
+
+	mayBeInUse := !p.live || p.promoted
+	if len(a.IDs) == 0 || mayBeInUse || !p.isFree(laneDelete) {
 		return
 	}
 	f := p.Feed
@@ -327,7 +345,9 @@ func (f *Feed) describeUndeletable() []protection.Finding {
 		return nil
 	}
 	return []protection.Finding{{
-		Kind: protection.KindDeleted, Risk: true, Topics: names,
+		Kind:   protection.KindDeleted,
+		Risk:   true,
+		Topics: names,
 		Text: "its copy is to be removed, but the guest's user may not delete it on the target; " +
 			"grant it DELETE on the topic there, or delete the topic there",
 	}}

@@ -17,7 +17,10 @@ import (
 
 // The partitions are visited in turn, each at most once per verifyPeriod. One read per decision and verifyInterval
 // covers all new records of a quiet mirror, and a sample of a busy one.
-const verifyPeriod, verifyInterval = time.Second, 100 * time.Millisecond
+const (
+	verifyPeriod   = time.Second
+	verifyInterval = 100 * time.Millisecond
+)
 
 type verifier struct {
 	queue            []messages.TopicPartition
@@ -47,12 +50,14 @@ func (p *pass) verify() {
 	if !p.isIdle(laneVerify) || p.Now.Before(v.nextAt) {
 		return
 	}
+
 	if len(v.queue) == 0 && p.Now.Sub(v.queuedAt) >= verifyPeriod {
 		v.queuedAt = p.Now
 		for t := range p.topicsThat(topic.isFollowed) {
 			v.queue = slices.AppendSeq(v.queue, t.partitions)
 		}
 	}
+
 	for started := false; len(v.queue) > 0 && !started; v.queue = v.queue[1:] {
 		started = p.verifyPartition(v.queue[0], laneVerify)
 	}
@@ -66,9 +71,10 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	if !known {
 		return false
 	}
-	now := p.View.Partitions[tp]
+
+	there := p.View.Partitions[tp]
 	log := p.logs.Of[tp]
-	part := p.partition(now)
+	part := p.partition(there)
 	r := &part.readBack
 	r.next = max(min(r.next, end), log.Start)
 	stored := p.Stored.Partitions[tp]
@@ -79,34 +85,37 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 		part.difference = nil
 		return false
 	}
-	host, ok := r.chooseHost(now.Replicas, without(now.ISR, p.guestID), part.difference != nil)
+
+	host, ok := r.chooseHost(there.Replicas, without(there.ISR, p.guestID), part.difference != nil)
 	if !ok {
 		return false
 	}
+
 	a := &Verify{
-		Comparison: p.comparison(p.topic(tp.Topic), p.Stored.Partitions[tp], log),
-		Host:       now.ReplicaOn(host),
+		Comparison: p.comparison(p.topic(tp.Topic), stored, log),
+		Host:       there.ReplicaOn(host),
 		From:       r.next,
 		End:        end,
 		Patient:    p.isReturn(),
 	}
 	// Old batches of a target may have been compacted, whatever the present policy.
 	a.compacted = a.compacted || (a.From < part.servedFrom && !p.isReturn())
+
 	p.verifier.nextAt = p.Now.Add(verifyInterval)
 	r.pace.reading = true
 	p.start(l, a, func(doneAt time.Time) {
 		r.pace.endRead(a, doneAt)
 		switch {
-		case !part.leads(now):
+		case !part.leads(there):
 		case a.Difference != nil:
 			part.difference = fmt.Errorf("partition %d on broker %d: %w", tp.Partition, host, a.Difference)
 		case a.Next > a.From && a.Patient:
 			r.next = a.Next
-			r.turns = r.turns + 1
+			r.turns++
 			part.difference = nil
 		case a.Next > a.From:
 			r.next = end
-			r.turns = r.turns + 1
+			r.turns++
 			part.difference = nil
 		case part.difference == nil: // the host may not have heard of the high watermark yet
 			r.turns++
