@@ -84,11 +84,13 @@ func (p *Partition) scheduleRetry(env Env) {
 	if p.stored.Hold != "" {
 		return
 	}
+
 	attempt := p.failedAttempts()
 	if env.Policy.Permanent(attempt) {
 		p.giveUp()
 		return
 	}
+
 	p.timer++
 	p.retry = retryScheduled
 	p.emit(SetTimer{Timer: p.timer, Delay: env.Policy.Delay(attempt, env.Random)})
@@ -114,7 +116,8 @@ func (p *Partition) onWorkResult(in Input, env Env) {
 	case Failed:
 		p.fireEvent(EventError, env, eventDetails{cause: in.Cause, hold: in.Hold, text: in.Text})
 	case Healthy:
-		if p.State() == messages.StateMirroring && (p.stored.RetryAttempt != 0 || p.stored.Forced.Hold != "") {
+		hasHistory := p.stored.RetryAttempt != 0 || p.stored.Forced.Hold != ""
+		if p.State() == messages.StateMirroring && hasHistory {
 			w := NewWrite(p.mirror, p.tp)
 			w.State = messages.StateMirroring
 			w.Cause = "healthy"
@@ -181,11 +184,13 @@ func (p *Partition) onNotification(in Input, env Env) {
 // Other causes of a failure are not stored, so they are unknown after a restart. If the first refresh
 // after the restart fails, the cause is assumed to be a source outage.
 func (p *Partition) onRefreshed(ok bool, env Env) {
-	outageEnded := ok && ((p.refreshFailed && p.stored.Hold == "") || p.retry == retryExhausted)
+	awaitsSource := (p.refreshFailed && p.stored.Hold == "") || p.retry == retryExhausted
+	outageEnded := ok && awaitsSource
 	p.refreshFailed = !ok
 	if p.State() != messages.StateFailed {
 		return
 	}
+
 	switch {
 	case p.cause == CauseUnknown && ok:
 		p.cause = CauseInternal
@@ -226,7 +231,9 @@ func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 		p.stored.GapAtMillis = gap.AtMillis
 		p.unreported = true
 	}
-	if p.unreported && p.cache == cacheValid && p.pending == nil && p.State() != messages.StateFailed {
+
+	canWrite := p.cache == cacheValid && p.pending == nil
+	if p.unreported && canWrite && p.State() != messages.StateFailed {
 		p.sendDiagnostics()
 	}
 }
@@ -253,6 +260,7 @@ func (p *Partition) addTruncation(c Truncation) {
 func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	s := in.State
 	local := p.stored
+
 	if in.Truncations.Records > s.TruncatedRecords || in.Truncations.Bytes > s.TruncatedBytes {
 		s.TruncatedRecords = max(s.TruncatedRecords, in.Truncations.Records)
 		s.TruncatedBytes = max(s.TruncatedBytes, in.Truncations.Bytes)
@@ -260,6 +268,7 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 		s.TruncatedTo = in.Truncations.To
 		p.unreported = true
 	}
+
 	if p.cache == cacheEmpty {
 		local.TruncatedRecords += s.TruncatedRecords
 		local.TruncatedBytes += s.TruncatedBytes
@@ -271,6 +280,7 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 		s.TruncatedTo = local.TruncatedTo
 		p.unreported = true
 	}
+
 	if local.GapTo > local.GapFrom && local.GapAtMillis > s.GapAtMillis {
 		s.GapFrom = local.GapFrom
 		s.GapTo = local.GapTo

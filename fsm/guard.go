@@ -60,8 +60,8 @@ var (
 	// retryAlign also accepts DesiredPaused, because a partition must finish its truncation before
 	// it may pause.
 	retryAlign = Guard{"attempts left, desired active or paused, previous LOG_TRUNCATION", func(f Facts) bool {
-		return f.attemptsLeft() && f.Previous == messages.StateLogTruncation &&
-			(f.Desired == messages.DesiredActive || f.Desired == messages.DesiredPaused)
+		staysMirror := f.Desired == messages.DesiredActive || f.Desired == messages.DesiredPaused
+		return f.attemptsLeft() && staysMirror && f.Previous == messages.StateLogTruncation
 	}}
 	retryFencing   = activeRetryGuard(messages.StateEpochFencing)
 	retryPausing   = activeRetryGuard(messages.StatePausing)

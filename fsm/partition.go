@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"reflect"
+	"slices"
 
 	"kagami/messages"
 )
@@ -89,12 +90,11 @@ const (
 type writeKind int8
 
 const (
-	writeState writeKind = iota + 1 // Stores the target state of a transition.
-	writeReset                      // Resets the retry attempts before a recovery.
-	// Clears the failure history and a forced recovery after a successful fetch.
-	writeHealth
-	writeLastMirrorEpoch // Stores the last mirror epoch during a stop.
-	writeDiagnostics     // Records a log truncation or a range of skipped source offsets.
+	writeState           writeKind = iota + 1 // Stores the target state of a transition.
+	writeReset                                // Resets the retry attempts before a recovery.
+	writeHealth                               // Clears the failure history and a forced recovery after a good fetch.
+	writeLastMirrorEpoch                      // Stores the last mirror epoch during a stop.
+	writeDiagnostics                          // Records a log truncation or a range of skipped source offsets.
 )
 
 type pendingWrite struct {
@@ -112,9 +112,14 @@ type pendingWrite struct {
 // offset at which the topic was created.
 func NewPartition(mirror string, tp messages.TopicPartition, created int64) *Partition {
 	return &Partition{
-		mirror: mirror, tp: tp, created: created, machine: NewMachine(messages.StateUnknown),
-		desired: messages.DesiredNone,
-		epoch:   messages.NoEpoch, stored: messages.UnknownPartitionState(), batchEpoch: messages.NoEpoch,
+		mirror:       mirror,
+		tp:           tp,
+		created:      created,
+		machine:      NewMachine(messages.StateUnknown),
+		desired:      messages.DesiredNone,
+		epoch:        messages.NoEpoch,
+		stored:       messages.UnknownPartitionState(),
+		batchEpoch:   messages.NoEpoch,
 		stopMinEpoch: messages.NoEpoch,
 	}
 }
@@ -134,9 +139,14 @@ type View struct {
 // View returns a snapshot of the partition.
 func (p *Partition) View() View {
 	v := View{
-		PartitionState: p.stored, Desired: p.desired, LeaderEpoch: p.epoch, Loaded: p.cache == cacheValid,
-		Writing: p.pending != nil, Permanent: p.retry == retryExhausted || p.stored.Hold != "", Cause: p.cause,
-		Stale: p.staleInputs,
+		PartitionState: p.stored,
+		Desired:        p.desired,
+		LeaderEpoch:    p.epoch,
+		Loaded:         p.cache == cacheValid,
+		Writing:        p.pending != nil,
+		Permanent:      p.retry == retryExhausted || p.stored.Hold != "",
+		Cause:          p.cause,
+		Stale:          p.staleInputs,
 	}
 	v.State = p.machine.State()
 	return v
@@ -188,23 +198,25 @@ func (p *Partition) step(in Input, env Env) {
 	case LossObserved:
 		p.recordLoss(in.Truncation, in.Gap)
 	default:
-		switch {
-		case p.cache != cacheValid:
-			p.staleInputs++
-		case p.pending != nil:
-			p.deferInput(in)
-		default:
-			if w, ok := workNumberOf(in); ok {
-				if w != p.work {
-					p.keepStaleTruncation(in)
-					p.staleInputs++
-					return
-				}
-				p.onWorkResult(in, env)
-				return
-			}
-			p.onNotification(in, env)
-		}
+		p.onResultOrNotification(in, env)
+	}
+}
+
+// onResultOrNotification handles the inputs that need the stored state, and no write in flight.
+func (p *Partition) onResultOrNotification(in Input, env Env) {
+	work, isResult := workNumberOf(in)
+	switch {
+	case p.cache != cacheValid:
+		p.staleInputs++
+	case p.pending != nil:
+		p.deferInput(in)
+	case !isResult:
+		p.onNotification(in, env)
+	case work != p.work:
+		p.keepStaleTruncation(in)
+		p.staleInputs++
+	default:
+		p.onWorkResult(in, env)
 	}
 }
 
@@ -221,6 +233,7 @@ func (p *Partition) onLead(in Lead, env Env) {
 		p.emit(ReadState{Epoch: p.epoch, Number: p.writeNumber})
 		return
 	}
+
 	// This node was already the leader, and only the epoch was bumped, so running work continues.
 	p.epoch = max(p.epoch, in.Epoch)
 	p.setDesired(in.Desired, env)
@@ -238,20 +251,16 @@ func (p *Partition) setDesired(d messages.Desired, env Env) {
 // leadership. The counters that number background work, timers and writes are not reset, so a
 // result that arrives late is still recognized as stale.
 func (p *Partition) resign() {
-	wasLeader := p.epoch != messages.NoEpoch
-	work := p.work + 1
-	timer := p.timer + 1
-	stale := p.staleInputs
-	number := p.writeNumber
-	desired := p.desired
-	out := p.out
+	before := *p
 	*p = *NewPartition(p.mirror, p.tp, p.created)
-	p.work = work
-	p.timer = timer
-	p.staleInputs = stale
-	p.writeNumber = number
-	p.desired = desired
-	p.out = out
+	p.work = before.work + 1
+	p.timer = before.timer + 1
+	p.staleInputs = before.staleInputs
+	p.writeNumber = before.writeNumber
+	p.desired = before.desired
+	p.out = before.out
+
+	wasLeader := before.epoch != messages.NoEpoch
 	if wasLeader {
 		p.emit(Cancel{})
 		p.emit(StopTimer{})
@@ -265,12 +274,14 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 		p.staleInputs++
 		return
 	}
+
 	p.stored = p.mergeDiagnostics(in)
 	p.logEmpty = in.LogEmpty
 	p.cache = cacheValid
 	p.machine = NewMachine(in.State.State)
 	p.ticket = in.Ticket
 	p.writeNumber = max(p.writeNumber, in.State.WriteNumber)
+
 	switch {
 	case in.State.Hold != "":
 		p.cause = CauseHeld
@@ -283,6 +294,7 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 	case p.cause != CauseConnection:
 		p.cause = CauseUnknown
 	}
+
 	p.pursueDesiredState(ReasonRead, env)
 	if hold := p.stored.Hold; hold != "" && hold == p.stored.Forced.Hold && p.pending == nil {
 		p.fireEvent(EventRetry, env, eventDetails{}) // A forced recovery was interrupted between its two writes.
@@ -301,12 +313,14 @@ func (p *Partition) reloadState() {
 	p.machine = NewMachine(messages.StateUnknown)
 	p.retry = retryNone
 	p.stopFailed = false
+
 	p.work++
 	p.timer++
 	p.emit(Cancel{})
 	p.emit(StopTimer{})
 	p.emit(ClosePartition{})
 	p.emit(Unfetch{Work: p.work})
+
 	p.writeNumber++
 	p.emit(ReadState{Again: true, Epoch: p.epoch, Number: p.writeNumber})
 }
@@ -316,6 +330,7 @@ func (p *Partition) onWriteRefused(in WriteRefused) {
 		p.staleInputs++
 		return
 	}
+
 	p.emit(WriteRejected{Text: in.Text})
 	if in.FencedEpoch && p.pending.epoch >= p.epoch {
 		// A newer leader exists. Stop now instead of waiting for the metadata update.
@@ -339,8 +354,12 @@ func (p *Partition) pursueDesiredState(reason Reason, env Env) {
 
 func (p *Partition) guardFacts(env Env) Facts {
 	return Facts{
-		Desired: p.desired, Previous: p.stored.Previous, Attempts: p.failedAttempts(), Limit: env.Policy.MaxAttempts,
-		LogEmpty: p.logEmpty, StopFailed: p.stopFailed,
+		Desired:    p.desired,
+		Previous:   p.stored.Previous,
+		Attempts:   p.failedAttempts(),
+		Limit:      env.Policy.MaxAttempts,
+		LogEmpty:   p.logEmpty,
+		StopFailed: p.stopFailed,
 	}
 }
 
@@ -370,11 +389,13 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 		p.emit(Refused{Err: err})
 		return
 	}
+
 	p.emitEffects(change.Transition.Before, env)
 	if change.Transition.Persist == PersistNothing {
 		p.emitEffects(change.Transition.Then, env)
 		return
 	}
+
 	if d.hold != "" {
 		d.cause = CauseHeld
 		d.auditName = "hold " + string(d.hold)
@@ -389,6 +410,7 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 		pw.kind = writeReset
 		w.State = messages.StateUnknown
 	}
+
 	what := d.auditName
 	if what == "" {
 		what = on.String()
@@ -403,10 +425,11 @@ func (p *Partition) fireEvent(on Event, env Env, d eventDetails) {
 // forcedAfter returns the forced recovery that remains after a transition. It outlasts ordinary failures, which a
 // leader change can cause, but never a new hold, which the operator has not seen.
 func (p *Partition) forcedAfter(to messages.State, d eventDetails) messages.ForcedRecovery {
+	keepsMirroring := slices.Contains(states{sFailed, sTruncation, sFencing, sMirroring}, to)
 	switch {
 	case d.force && p.stored.Hold.YieldsToForce():
 		return messages.ForcedRecovery{Hold: p.stored.Hold, Principal: d.by.Principal}
-	case d.hold == "" && (to == sFailed || to == sTruncation || to == sFencing || to == sMirroring):
+	case d.hold == "" && keepsMirroring:
 		return p.stored.Forced
 	}
 	return messages.ForcedRecovery{}
@@ -419,19 +442,26 @@ func (p *Partition) sendWrite(pw pendingWrite, w Write) {
 	pw.number = p.writeNumber
 	pw.epoch = p.epoch
 	pw.forced = w.Forced
+
 	w.LeaderEpoch = p.epoch
 	w.Number = p.writeNumber
 	w.Ticket = p.ticket
 	w.Created = p.created
 	text := w.Diagnostics.Error
 	w.Diagnostics = Diagnostics{
-		Error: text, TruncatedRecords: p.stored.TruncatedRecords, TruncatedBytes: p.stored.TruncatedBytes,
-		TruncatedFrom: p.stored.TruncatedFrom, TruncatedTo: p.stored.TruncatedTo,
-		GapFrom: p.stored.GapFrom, GapTo: p.stored.GapTo, GapAtMillis: p.stored.GapAtMillis,
+		Error:            text,
+		TruncatedRecords: p.stored.TruncatedRecords,
+		TruncatedBytes:   p.stored.TruncatedBytes,
+		TruncatedFrom:    p.stored.TruncatedFrom,
+		TruncatedTo:      p.stored.TruncatedTo,
+		GapFrom:          p.stored.GapFrom,
+		GapTo:            p.stored.GapTo,
+		GapAtMillis:      p.stored.GapAtMillis,
 	}
 	if text != "" {
 		p.stored.Error = text
 	}
+
 	p.unreported = false
 	p.pending = &pw
 	p.emit(PersistWrite{Write: w})
@@ -443,6 +473,7 @@ func (p *Partition) onWritten(in Written, env Env) {
 		p.staleInputs++
 		return
 	}
+
 	pw := *p.pending
 	p.pending = nil
 	p.stored.Previous = in.Previous
@@ -450,6 +481,7 @@ func (p *Partition) onWritten(in Written, env Env) {
 	p.stored.Forced = pw.forced
 	p.stored.LeaderEpoch = p.epoch
 	p.stored.WriteNumber = in.Number
+
 	switch pw.kind {
 	case writeState:
 		p.completeTransition(pw, env)
@@ -464,6 +496,7 @@ func (p *Partition) onWritten(in Written, env Env) {
 		p.bumpEpochForStop(pw.lastMirrorEpoch)
 	case writeDiagnostics:
 	}
+
 	p.pursueDesiredState(ReasonDone, env)
 	p.drainDeferred(env)
 }
@@ -475,11 +508,13 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 	p.stored.Hold = pw.hold
 	p.stored.Unreachable = pw.cause == CauseConnection
 	p.emit(Moved(change))
+
 	if change.From == messages.StateFailed && change.To != messages.StateFailed {
 		p.cause = 0
 		p.retry = retryNone
 		p.stopFailed = false
 	}
+
 	switch change.To {
 	case messages.StateFailed:
 		p.cause = pw.cause
@@ -506,6 +541,7 @@ func (p *Partition) completeTransition(pw pendingWrite, env Env) {
 	case messages.StateUnknown, messages.StateLogTruncation, messages.StateEpochFencing, messages.StateMirroring,
 		messages.StatePausing:
 	}
+
 	p.emitEffects(change.Transition.Then, env)
 }
 
@@ -534,6 +570,7 @@ func (p *Partition) deferInput(in Input) {
 		p.staleInputs++
 		return
 	}
+
 	kind := reflect.TypeOf(in)
 	for i, other := range p.deferred {
 		if reflect.TypeOf(other) == kind {

@@ -40,6 +40,7 @@ func DecideRemoval(reason messages.RemovalReason, f RemovalFacts) (RemovalAction
 	if f.Compacted {
 		truncate = RemoveLog
 	}
+
 	switch reason {
 	case messages.RemovalFailback, messages.RemovalStopMarkers, messages.RemovalReturn, messages.RemovalReversal:
 		return truncate, ""
@@ -98,6 +99,7 @@ func (l Lineage) IsFailback(partition int32) bool {
 	if source := l.sourceEpoch(partition); source != messages.NoEpoch {
 		return source > l.Own.At(partition)
 	}
+
 	newer := false
 	for p := range int32(len(l.Source)) {
 		source := l.sourceEpoch(p)
@@ -114,7 +116,9 @@ func (l Lineage) IsFailback(partition int32) bool {
 // source's last mirror epoch can be older than this cluster's last stop although the source mirrored
 // the partition after that stop.
 func (l Lineage) sourceEpoch(partition int32) int32 {
-	if own, reached := l.Own.At(partition), l.Reached.At(partition); own != messages.NoEpoch && reached > own {
+	own := l.Own.At(partition)
+	reached := l.Reached.At(partition)
+	if own != messages.NoEpoch && reached > own {
 		return reached
 	}
 	return l.Source.At(partition)

@@ -31,6 +31,7 @@ func (p RetryPolicy) Delay(attempt int16, random float64) time.Duration {
 	if limit <= 0 {
 		limit = 300 * time.Second
 	}
+
 	d := float64(limit)
 	if n := max(attempt, 1); n < 62 {
 		d = math.Min(d, float64(initial)*math.Pow(2, float64(n)))

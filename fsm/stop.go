@@ -24,23 +24,29 @@ func (p *Partition) onSealed(in Sealed, env Env) {
 	if p.State() != messages.StateStopping {
 		return
 	}
+
 	p.addTruncation(in.Truncation)
 	lastMirrorEpoch := p.stored.LastMirrorEpoch
-	if in.ResetEpoch != messages.NoEpoch && in.ResetEpoch > lastMirrorEpoch {
+	// MIRROR_PID_RESET comes last, so an earlier attempt that has written it has finished all steps.
+	hasReset := in.ResetEpoch != messages.NoEpoch && in.ResetEpoch > lastMirrorEpoch
+	if hasReset {
 		p.finishStop(env)
 		return
 	}
+
 	switch {
 	case p.stored.Previous == messages.StateLogTruncation:
 		// The stop interrupted LOG_TRUNCATION, so nothing new was mirrored and the stored last
 		// mirror epoch remains valid.
 		p.bumpEpochForStop(lastMirrorEpoch)
 	case lastMirrorEpoch != messages.NoEpoch:
+		// An earlier attempt has stored the epoch.
 		if in.LastEpoch != messages.NoEpoch && in.LastEpoch != lastMirrorEpoch {
 			p.emit(Mismatch{Stored: lastMirrorEpoch, Computed: in.LastEpoch})
 		}
 		p.bumpEpochForStop(lastMirrorEpoch)
 	case in.LastEpoch == messages.NoEpoch:
+		// No batch was mirrored, so there is no epoch to store.
 		p.bumpEpochForStop(messages.NoEpoch)
 	default:
 		w := NewWrite(p.mirror, p.tp)

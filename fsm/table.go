@@ -248,8 +248,8 @@ func Transitions() []Transition { return slices.Clone(transitions) }
 // other state changes.
 func CanTransition(from, to messages.State) bool {
 	for i := range transitions {
-		if transitions[i].Persist == PersistState && transitions[i].To == to &&
-			slices.Contains(transitions[i].From, from) {
+		tr := &transitions[i]
+		if tr.Persist == PersistState && tr.To == to && slices.Contains(tr.From, from) {
 			return true
 		}
 	}

@@ -69,7 +69,12 @@ func emptyDiagnostics() Diagnostics {
 // NewWrite returns a write with every optional field unset.
 func NewWrite(mirror string, tp messages.TopicPartition) Write {
 	return Write{
-		Mirror: mirror, Partition: tp, State: messages.StateUnknown, LastMirrorEpoch: messages.NoEpoch,
-		LeaderEpoch: messages.NoEpoch, Diagnostics: emptyDiagnostics(), Created: messages.NoOffset,
+		Mirror:          mirror,
+		Partition:       tp,
+		State:           messages.StateUnknown,
+		LastMirrorEpoch: messages.NoEpoch,
+		LeaderEpoch:     messages.NoEpoch,
+		Diagnostics:     emptyDiagnostics(),
+		Created:         messages.NoOffset,
 	}
 }

@@ -18,6 +18,7 @@ func ChooseReversal(all, selected Positions, isExplicit bool) (messages.Reversal
 		}
 		return "", nil, fmt.Errorf("%w: "+format, args...)
 	}
+
 	isSelected := func(name string) bool { return selected[name].State != "" }
 	isLeftOut := func(name string) bool { return !isSelected(name) && !all[name].Has(Retired) }
 	onKagami := selected.In(OnKagami, Split, FailingBack)
@@ -26,6 +27,7 @@ func ChooseReversal(all, selected Positions, isExplicit bool) (messages.Reversal
 	allOnTarget := all.Where(Position.hasMoved)
 	mirrored := selected.In(following...)
 	ofReturn := all.In(returning...)
+
 	const ambiguous = "the topics take writes on different clusters, so select either %s or %s with --topics"
 	switch row, refused := selected.Refused(Reverse); {
 	case slices.ContainsFunc(ofReturn, isSelected) && (!isExplicit || len(onKagami) == 0):

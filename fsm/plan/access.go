@@ -27,9 +27,8 @@ type Group struct {
 
 // DescribePending names the groups that have offsets in an open transaction on the target.
 func DescribePending(groups []string) string {
-	return "these groups have offsets in an open transaction on the target, so their consumers would not " +
-		"start there; " +
-		PendingAdvice + ": " + messages.ShortList(groups)
+	return "these groups have offsets in an open transaction on the target, " +
+		"so their consumers would not start there; " + PendingAdvice + ": " + messages.ShortList(groups)
 }
 
 // PendingAdvice says what to do about groups that have offsets in an open transaction on the target.
@@ -38,8 +37,8 @@ const PendingAdvice = "if that lasts, run kagami transaction list " + messages.C
 
 // DescribeOwnOffsets names the groups that keep offsets which only the target has.
 func DescribeOwnOffsets(groups []string) string {
-	return "these groups have offsets that only the target knows, and may skip work whose results are " +
-		"truncated there; " +
+	return "these groups have offsets that only the target knows, " +
+		"and may skip work whose results are truncated there; " +
 		"check their offsets before you start them: " + messages.ListAtMost(groups, namesMax)
 }
 
@@ -59,6 +58,7 @@ func (j *judge) groups() {
 			j.add(Finding{Kind: kind, Text: text, Groups: names})
 		}
 	}
+
 	add(KindNoShareGroups, func(g Group) bool { return g.Unsupported },
 		"the offsets of these groups are not copied, because share groups are not enabled on the target; "+
 			"upgrade its feature share.version with kafka-features.sh")
@@ -69,6 +69,7 @@ func (j *judge) groups() {
 	add(KindGroupMembers, func(g Group) bool { return g.HasMembers },
 		"these groups have members on the target, which will see their partitions truncated; "+
 			"they get their offsets only once those have stopped and their sessions have expired")
+
 	if pending := j.groupsThat(func(g Group) bool { return g.Pending }); len(pending) > 0 {
 		j.addf(KindPendingOffsets, "%s", DescribePending(pending))
 	}
@@ -123,6 +124,7 @@ func (j *judge) access() {
 		j.addf(KindAllowEveryone, "the target may allow everyone to use a resource without ACLs, "+
 			"so the first copied ACL of a resource can lock others out, including the guest's user")
 	}
+
 	if a.Enforced && !j.HasAuthorizer {
 		j.addf(KindNoAuthorizer, "the target has an authorizer, but this cluster has none and so copies no ACLs; "+
 			"the applications are refused there unless you create theirs")
@@ -130,6 +132,7 @@ func (j *judge) access() {
 	if a.Unenforced && j.HasAuthorizer {
 		j.addf(KindAccessDiffers, "the target has no authorizer, so none of this cluster's ACLs apply there")
 	}
+
 	for _, f := range a.Findings {
 		if f.Risk {
 			j.addf(KindAccessMissing, "%s", f.Text)
@@ -137,6 +140,7 @@ func (j *judge) access() {
 			j.addf(KindAccessDiffers, "%s", f.Text)
 		}
 	}
+
 	j.dedication()
 	for _, w := range a.Withheld {
 		j.addf(KindAccessDiffers, "%s is not copied, because %s", w.Item, w.Reason)

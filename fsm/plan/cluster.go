@@ -90,6 +90,7 @@ func (j *judge) version() {
 	if j.Operation == Reconnect { // the guest is there already, and a new password must not wait for consent
 		return
 	}
+
 	version := j.Cluster.Version
 	if version < version43 {
 		j.addf(KindNoCordon, "before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it "+
@@ -120,7 +121,10 @@ func (j *judge) interBroker() {
 	if j.Operation != Feed || j.Cluster.InterBroker.Listener == "" {
 		return
 	}
-	if now, offered := describeListener(j.Cluster.InterBroker), describeListener(j.Fed.Guest); now != offered {
+
+	now := describeListener(j.Cluster.InterBroker)
+	offered := describeListener(j.Fed.Guest)
+	if now != offered {
 		j.addf(KindListenerChanged,
 			"the target's brokers now replicate over the listener %s, but the guest offers %s; "+
 				"run kagami target remove, and add the target again", now, offered)
@@ -162,6 +166,7 @@ func (j *judge) guest() {
 		j.addf(KindGuestID, "broker %d is already registered with the target; "+
 			"unregister it if an earlier return left it there, or set guest.broker.id", g.BrokerID)
 	}
+
 	if g.ListenErr != "" {
 		j.addf(KindGuestListener, "the guest cannot listen like the target's inter-broker listener %s: %s",
 			describeListener(g.Guest), g.ListenErr)

@@ -279,9 +279,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindWriters, level: Refusal,
-		meaning: "[Clients still use](../design/reversal.md#live-clients) a topic that would be locked " +
-			"and truncated. " +
-			"Only `--lock-out-writers` overrides this.",
+		meaning: "[Clients still use](../design/reversal.md#live-clients) a topic that would be locked and " +
+			"truncated. Only `--lock-out-writers` overrides this.",
 	},
 	{
 		kind: KindLockedOut, level: Note,

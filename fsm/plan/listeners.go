@@ -90,6 +90,7 @@ func (j *judge) listeners() {
 		command = "kagami reverse"
 	}
 	replaceSettings := "run: " + command + " --target-config FILE"
+
 	if at := slices.IndexFunc(j.Listeners, Listener.isRefused); at >= 0 {
 		l := j.Listeners[at]
 		j.add(Finding{
@@ -99,10 +100,12 @@ func (j *judge) listeners() {
 			Fix: "Put the current password or certificates into the target's settings, and " + replaceSettings,
 		})
 	}
+
 	if j.IsDown() {
 		j.addf(KindDown, "no broker of the target responds on a new connection")
 		return
 	}
+
 	var bootstrap []Listener
 	for _, l := range j.Listeners {
 		switch {
@@ -116,6 +119,7 @@ func (j *judge) listeners() {
 				l.Role, l.Address, l.Err)
 		}
 	}
+
 	if len(bootstrap) == 0 || slices.ContainsFunc(bootstrap, func(l Listener) bool { return !l.isSilent() }) {
 		return
 	}

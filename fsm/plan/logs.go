@@ -71,17 +71,20 @@ func (j *judge) logs() {
 			}
 		}
 	}
+
 	if olderTopics > 1 {
 		j.addf(KindOlderRecords,
 			"in total, up to %d records in %d topics are older than %s's, and may leave the target",
 			olderRecords, olderTopics, j.origin())
 	}
+
 	needsQuarantine := func(t *Topic) bool { return t.Log.Own+t.Log.ReplacedOlder > 0 || t.InUse }
 	if j.NoQuarantine && slices.ContainsFunc(j.Topics, needsQuarantine) {
 		j.addf(KindUnsavedTail,
 			"the quarantine is disabled (%s=0), so the records that only the target has will be lost",
 			config.QuarantineRetentionMs)
 	}
+
 	j.addTopics(KindTargetBehind, j.topicsThat(func(t *Topic) bool { return t.Log.Behind }),
 		"the target lacks records that were mirrored from it. That is harmless after a power failure or an unclean "+
 			"election. If it was restored from a backup, it will issue their producer IDs again and drop those "+
@@ -112,6 +115,7 @@ func (j *judge) olderRecords(t *Topic) int64 {
 		j.addf(KindOlderRecords, "%s older than %s's, and will move from the target to the quarantine, because %s",
 			upTo(replaced, t), j.origin(), t.Log.Replaced)
 	}
+
 	kept := t.Log.KeptOlder
 	them := plural.Word(kept, "it", "them")
 	switch {
@@ -129,10 +133,9 @@ func (j *judge) olderRecords(t *Topic) int64 {
 
 func (j *judge) transactions() {
 	j.addTopics(KindOpenTransactions, j.topicsThat(func(t *Topic) bool { return t.Log.Open && t.mustBeIdle() }),
-		"these topics have open transactions on the target "+j.Address+
-			", whose records are lost although that cluster "+
-			"would still confirm their commit; stop their producers there, wait until the transactions have ended or "+
-			"timed out, and abort those that kagami transaction list shows as hanging")
+		"these topics have open transactions on the target "+j.Address+", whose records are lost although that "+
+			"cluster would still confirm their commit; stop their producers there, wait until the transactions have "+
+			"ended or timed out, and abort those that kagami transaction list shows as hanging")
 	if len(j.Transactions) > 0 { // their producers are still at work, even if they have no records in the topics yet
 		j.addf(KindOpenTransactions, "these transactional IDs have open transactions in the topics on the target; "+
 			"stop their producers and wait until the transactions have ended: %s", messages.ShortList(j.Transactions))

@@ -162,6 +162,7 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 		}
 		return list
 	}
+
 	for _, f := range Judge(s) {
 		switch f.Level {
 		case Note:
@@ -175,6 +176,7 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 			verdict.Writers = verdict.Writers || f.Kind == KindWriters
 		}
 	}
+
 	verdict.Replaceable = s.replaceable()
 	verdict.NotChecked = s.notChecked()
 	return verdict, notes

@@ -26,10 +26,9 @@ func (s *Survey) replaceable() []string {
 // deletedTopics judges the topics that were deleted on the new source of a reversal.
 func (j *judge) deletedTopics(r *Reversal) {
 	j.addTopics(KindDeletedTopics, r.Deleted,
-		"these topics have been deleted on "+r.Source+", so Kagami's copies move "+
-			"to the quarantine; new topics with their names are mirrored, but are at risk until --replace has "+
-			"removed the "+
-			"old ones from "+r.FormerSource)
+		"these topics have been deleted on "+r.Source+", so Kagami's copies move to the quarantine; "+
+			"new topics with their names are mirrored, "+
+			"but are at risk until --replace has removed the old ones from "+r.FormerSource)
 	if j.NoQuarantine {
 		j.addTopics(KindUnsavedCopy, r.Deleted, config.QuarantineRetentionMs+" is 0, so Kagami's copies of these "+
 			"deleted topics would be lost; raise it, or delete them with kagami topic delete")

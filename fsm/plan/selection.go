@@ -41,6 +41,7 @@ func (j *judge) selection() {
 	for _, reason := range s.Ineligible {
 		j.addf(KindNotReady, "%s", reason)
 	}
+
 	unselected := KindUnselectedTopics
 	recreated := KindUnrelated
 	if s.Explicit {
@@ -61,6 +62,7 @@ func (j *judge) selection() {
 		", and this one does not include them; first save their original configs from kagami target status")
 	j.addTopics(KindLeftOut, s.Unmirrored, "these topics cannot be mirrored from the target afterwards and stay here "+
 		"read-only; a mirror of the target reports them as conflicts until you delete them here")
+
 	if s.MirrorsBack && j.SourceID != "" && j.SourceID != j.Cluster.ID {
 		j.addf(KindLeftOut, "the target is not the cluster that the mirror was created for, "+
 			"so mirroring from it will be held. %s", messages.AcceptSourceAdvice(j.Mirror, j.Cluster.ID))
@@ -109,6 +111,7 @@ func (j *judge) reversal() {
 		j.addf(KindNotReady, "the guest has not left %s yet; repeat the command in a moment, "+
 			"or see kagami target status", r.Source)
 	}
+
 	if j.NoQuarantine && r.HasPromoted {
 		j.addf(KindUnsavedCopy, "%s is 0, so the records that only this cluster has of the promoted topics "+
 			"would be lost; raise it", config.QuarantineRetentionMs)
@@ -116,6 +119,7 @@ func (j *judge) reversal() {
 	for _, tp := range r.Stopping { // it would miss the stop, and keep its log
 		j.addf(KindNotReady, "%s has not finished its stop on this cluster; see kagami status", tp)
 	}
+
 	if r.FoundID != "" && r.FoundID != j.SourceID {
 		j.addf(KindWrongCluster, "the new source %s has the cluster ID %s, and the target had %s; "+
 			"give other settings with --mirror-config", r.Source, r.FoundID, j.SourceID)

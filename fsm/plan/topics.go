@@ -83,8 +83,9 @@ func (j *judge) suitability(t *Topic) {
 	fed := slices.IndexFunc(t.There, func(p Partition) bool { return len(p.OtherGuests) > 0 })
 	leaderless := slices.IndexFunc(t.There, func(p Partition) bool { return p.Leaderless })
 	moving := slices.IndexFunc(t.There, func(p Partition) bool { return p.Reassigning })
+
 	switch {
-	case j.isDenied(t):
+	case j.isDenied(t): // the permissions have their own refusal
 	case t.Err != "":
 		j.addf(KindTopicRejected, "topic %s: %s", t.Name, t.Err)
 	case t.Unconfirmed:
@@ -140,6 +141,7 @@ func (j *judge) topics() {
 				t.Name, strings.Join(t.ConfigChanges, ", "))
 		}
 	}
+
 	j.addTopics(KindUnderMinISR, j.topicsThat((*Topic).isUnderMinISR), "these topics have fewer in-sync replicas on "+
 		"the target than their min.insync.replicas, so they cannot move there until its brokers have caught up")
 	j.addTopics(KindReplicaBehind, j.topicsThat((*Topic).isOnlyDegraded),
@@ -162,6 +164,7 @@ func (j *judge) newTopics() {
 			withoutSpare = append(withoutSpare, t.Name)
 		}
 	}
+
 	if len(otherMinISR) > 0 {
 		j.addf(KindTopicChanges, "these topics keep the target's default %s, because the source's is lower, "+
 			"or would not let %s lose one: %s",

@@ -17,7 +17,8 @@ const (
 	// reconnectTime is what clients get to find a cluster that is back. librdkafka's longest backoff is 10 s.
 	reconnectTime = 15 * time.Second
 	// Clients that were active count as stopped after twice their recent pause, within these limits.
-	silenceMin, silenceMax = 30 * time.Second, 10 * time.Minute
+	silenceMin = 30 * time.Second
+	silenceMax = 10 * time.Minute
 )
 
 // Clients is what the mirror's coordinator has seen of a topic on the target since it has moved away from there.
@@ -49,11 +50,13 @@ func (s *Survey) WatchLeft(began, now time.Time) time.Duration {
 		if !t.mustBeIdle() {
 			continue
 		}
+
 		silence := t.Clients.silenceLeft()
 		isDecided := t.Log.Written || silence > max(0, watchMax-watched)
 		if isDecided || s.LockOutWriters {
 			return least
 		}
+
 		left = max(left, silence)
 		if t.Clients.MayReconnect {
 			left = max(left, reconnectTime-max(watched, t.Clients.ReachableFor))
@@ -78,11 +81,13 @@ func (j *judge) writers() {
 			silence = max(silence, t.Clients.silenceLeft())
 		}
 	}
+
 	if j.LockOutWriters {
 		j.addTopics(KindLockedOut, append(writing, recent...), "clients still use these topics on the target; "+
 			"their writes will fail, and the records that only the target has move to the quarantine")
 		return
 	}
+
 	const override = "--lock-out-writers overrides this, and their further records are then lost"
 	j.addTopics(KindWriters, writing, "producers are writing to these topics on the target "+j.Address+
 		"; stop them first, unless the applications are meant to run there; "+override)

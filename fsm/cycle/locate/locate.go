@@ -19,6 +19,7 @@ func Mirror(image *metadata.Image, mirror string, observe func(topic string) cyc
 		selector, _ := m.Patterns().Compile() // the controller has checked the patterns
 		excluded = selector.Exclude
 	}
+
 	positions := cycle.Positions{}
 	add := func(t *metadata.Topic) {
 		facts := cycle.Retired.If(!t.IsMirrored() && excluded.Match(t.Name))
@@ -27,6 +28,7 @@ func Mirror(image *metadata.Image, mirror string, observe func(topic string) cyc
 		}
 		positions[t.Name] = Topic(image, mirror, t, facts)
 	}
+
 	for _, t := range image.TopicsOfMirror(mirror) {
 		add(t)
 	}
@@ -37,6 +39,7 @@ func Mirror(image *metadata.Image, mirror string, observe func(topic string) cyc
 			}
 		}
 	}
+
 	limitUntouched(positions)
 	positions.Relate()
 	return positions
@@ -76,6 +79,7 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 	if m == nil {
 		m = &metadata.Mirror{}
 	}
+
 	// A switchover also marks its topics as retired, but only so that they do not count as a risk.
 	facts |= cycle.Retired.If(t.Stop.Retired && !t.Stop.Switchover)
 	facts |= cycle.Planned.If(t.Stop.Switchover)
