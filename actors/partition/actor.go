@@ -240,12 +240,15 @@ func (p *partitionActor) handleInput(c actor.Context, in fsm.Input) {
 	for _, o := range outputs {
 		p.performOutput(c, o)
 	}
+
 	v := p.core.View()
 	if v.State != p.state || p.since.IsZero() {
 		p.state = v.State
 		p.since = p.manager.config.Clock.Now()
 	}
-	if v.Loaded && v.Hold != "" && !v.Writing && p.worker.replica.State().Mode != messages.ModeSealed {
+
+	hasStoredHold := v.Loaded && v.Hold != "" && !v.Writing
+	if hasStoredHold && p.worker.replica.State().Mode != messages.ModeSealed {
 		p.enqueueJob(c, job{run: p.worker.sealHeldLog})
 	}
 	status := Status{View: v, Since: p.since, NextRetry: p.nextRetry}
@@ -274,6 +277,7 @@ func (p *partitionActor) answerRecoveries(c actor.Context, v fsm.View) {
 		}
 		p.recovering = nil
 	}
+
 	if v.Loaded {
 		for _, m := range p.recoverAgain {
 			c.Send(c.Self(), m)
@@ -289,10 +293,7 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		p.recoverAgain = append(p.recoverAgain, p.recovering...)
 		p.recovering = nil
 		if o.Again {
-			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{
-				incarnation: p.incarnation,
-				read:        o,
-			})
+			actors.SendAfter(c, p.manager.config.Clock, partitionReadDelay, retryRead{p.incarnation, o})
 			return
 		}
 		p.requestStoredState(c, o)
@@ -403,6 +404,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		}
 		return loaded
 	}
+
 	if m.state.State == messages.StateUnknown && w.replica.HasTruncations() {
 		// This mirror has no stored state yet, so the replica's truncation history belongs to a
 		// previous mirror. Clear it before the first state is stored, or those truncations would be
@@ -415,6 +417,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		}})
 		return
 	}
+
 	s := m.state
 	missing := w.replica.ReconcileTruncations(w.mirror, persistence.Truncation{
 		From:    s.TruncatedFrom,
@@ -426,6 +429,7 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		p.log.Info("recording an earlier log truncation that is missing from the partition's mirror state",
 			zap.Int64("old_end", missing.To), zap.Int64("new_end", missing.From), zap.Int64("records", missing.Records))
 	}
+
 	p.handleInput(c, in(missing))
 	if s.State == messages.StateFailed {
 		// Ask the mirror actor to recheck the topic on the source, because the cause of the failure
@@ -436,11 +440,8 @@ func (p *partitionActor) onStateRead(c actor.Context, m stateRead) {
 		p.log.Warn("the source deleted records before they were mirrored; "+
 			"recording that gap in the partition's mirror state",
 			zap.Int64("first_skipped_offset", from), zap.Int64("resumed_at_offset", to))
-		p.handleInput(c, fsm.LossObserved{Gap: fsm.Gap{
-			From:     from,
-			To:       to,
-			AtMillis: p.manager.config.Clock.Now().UnixMilli(),
-		}})
+		gap := fsm.Gap{From: from, To: to, AtMillis: p.manager.config.Clock.Now().UnixMilli()}
+		p.handleInput(c, fsm.LossObserved{Gap: gap})
 	}
 }
 
@@ -474,10 +475,13 @@ func (p *partitionActor) startNextJob(c actor.Context) {
 	if p.running != nil || len(p.jobs) == 0 {
 		return
 	}
+
 	j := p.jobs[0]
-	if p.jobs = p.jobs[1:]; len(p.jobs) == 0 {
+	p.jobs = p.jobs[1:]
+	if len(p.jobs) == 0 {
 		p.jobs = nil
 	}
+
 	p.running = &j
 	p.jobNumber++
 	var ctx context.Context
@@ -503,6 +507,7 @@ func (p *partitionActor) onJobDone(c actor.Context, m jobResult) {
 	if m.incarnation != p.incarnation || m.number != p.jobNumber || p.running == nil {
 		return
 	}
+
 	stale := p.running.readNumber != 0 && p.running.readNumber != p.readNumber
 	p.cancelJob()
 	p.running = nil
@@ -512,6 +517,7 @@ func (p *partitionActor) onJobDone(c actor.Context, m jobResult) {
 		p.allowWritesIfStopped()
 		actors.FaultPoint("partition", "admit", "after")
 	}
+
 	if m.finished != (persistence.Truncation{}) {
 		p.handleInput(c, fsm.LossObserved{Truncation: fsm.Truncation(m.finished)})
 	}

@@ -174,6 +174,7 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 	if q.writing {
 		return
 	}
+
 	var sent []writeRequest
 	n := 0
 	for ; n < len(q.writes) && len(sent) < batchPartitionsMax; n++ {
@@ -181,11 +182,13 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 			sent = append(sent, q.writes[n])
 		}
 	}
+
 	q.writes = append(q.writes[:0:0], q.writes[n:]...)
 	if len(sent) == 0 {
 		bt.dropIfEmpty(mirror)
 		return
 	}
+
 	q.writing = true
 	root := c.ActorSystem().Root
 	self := c.Self()
@@ -203,7 +206,11 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 }
 
 func (bt *batcher) dropIfEmpty(mirror string) {
-	if q := bt.mirrors[mirror]; q != nil && !q.writing && !q.reading && len(q.writes) == 0 && len(q.reads) == 0 {
+	q := bt.mirrors[mirror]
+	if q == nil || q.writing || q.reading {
+		return
+	}
+	if len(q.writes) == 0 && len(q.reads) == 0 {
 		delete(bt.mirrors, mirror)
 	}
 }
@@ -222,12 +229,14 @@ func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
 		outputFaultPoint(fsm.PersistWrite{Write: s.write}, "after")
 		c.ActorSystem().Root.Send(s.to, ownInput{incarnation: s.incarnation, in: in})
 	}
+
 	if len(retries) == 0 {
 		q.writing = false
 		q.writeDelay = 0
 		bt.sendQueuedWrites(c, m.mirror)
 		return
 	}
+
 	q.writes = append(retries, q.writes...)
 	q.writeDelay = nextBackoff(q.writeDelay, m.err)
 	bt.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
@@ -256,6 +265,7 @@ func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
 	if q.reading {
 		return
 	}
+
 	var sent []readRequest
 	n := 0
 	for ; n < len(q.reads) && len(sent) < batchPartitionsMax; n++ {
@@ -263,11 +273,13 @@ func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
 			sent = append(sent, q.reads[n])
 		}
 	}
+
 	q.reads = append(q.reads[:0:0], q.reads[n:]...)
 	if len(sent) == 0 {
 		bt.dropIfEmpty(mirror)
 		return
 	}
+
 	q.reading = true
 	root := c.ActorSystem().Root
 	self := c.Self()
@@ -300,12 +312,14 @@ func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
 			ticket:      response.Ticket,
 		})
 	}
+
 	if len(retries) == 0 {
 		q.reading = false
 		q.readDelay = 0
 		bt.sendQueuedReads(c, m.mirror)
 		return
 	}
+
 	q.reads = append(retries, q.reads...)
 	q.readDelay = nextBackoff(q.readDelay, m.err)
 	bt.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
@@ -332,6 +346,7 @@ func (bt *batcher) sendQueuedBumps(c actor.Context) {
 	if bt.bumping || len(bt.bumps) == 0 {
 		return
 	}
+
 	n := min(len(bt.bumps), batchPartitionsMax)
 	sent := append([]bumpRequest(nil), bt.bumps[:n]...)
 	bt.bumps = append(bt.bumps[:0:0], bt.bumps[n:]...)
@@ -340,6 +355,7 @@ func (bt *batcher) sendQueuedBumps(c actor.Context) {
 	for i, b := range sent {
 		bumps[i] = b.bump
 	}
+
 	root := c.ActorSystem().Root
 	self := c.Self()
 	ctx := bt.ctx

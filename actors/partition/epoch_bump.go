@@ -18,11 +18,13 @@ func (w worker) raiseEpoch(ctx context.Context, o fsm.RaiseEpoch) fsm.Input {
 	if err != nil {
 		return failureInput(o.Work, "look up the source's leader epoch", err)
 	}
+
 	localEpoch := w.replica.State().LeaderEpoch
 	if o.BatchEpoch == messages.NoEpoch && sourceEpoch <= localEpoch-fsm.BumpThreshold {
 		// No bump is needed, because the local epoch is far enough above the source's.
 		return fsm.Raised{Work: o.Work, Epoch: localEpoch, Min: localEpoch - 1}
 	}
+
 	minEpoch, err := fsm.BumpTarget(max(sourceEpoch, o.BatchEpoch))
 	if err == nil {
 		err = w.requestEpochBump(ctx, minEpoch)
@@ -70,6 +72,7 @@ func (w worker) awaitEpoch(ctx context.Context, minEpoch int32) error {
 		stop(fmt.Errorf("leader epoch above %d: %w", minEpoch, messages.ErrTimedOut))
 	})
 	defer cancelTimer()
+
 	changed := make(chan struct{}, 1)
 	unwatch := w.replica.Watch(func() { wakeup.Send(changed) })
 	defer unwatch()
@@ -91,6 +94,7 @@ func (p *partitionActor) startProactiveBump(c actor.Context, sourceEpoch int32) 
 	if p.bumping {
 		return
 	}
+
 	p.bumping = true
 	root := c.ActorSystem().Root
 	self := c.Self()

@@ -70,9 +70,11 @@ const fetchErrorGrace = 5 * time.Second
 // while the window is within its limit, because the source replaces one only after its session has timed out. If the
 // whole source is gone, the mirror's coordinator reports that.
 func (h Health) isInterrupted(limits protection.Limits) bool {
-	failing := h.Stale || (h.fetchFailed && (h.SeenAge < 0 || h.SeenAge > fetchErrorGrace))
+	isPastGrace := h.SeenAge < 0 || h.SeenAge > fetchErrorGrace
+	failing := h.Stale || (h.fetchFailed && isPastGrace)
 	mayPass := !h.fetchFailed || h.leaderChange
-	return failing && (!mayPass || h.coveredAt == 0 || h.RPO > limits.RPO)
+	isWithinLimit := h.coveredAt != 0 && h.RPO <= limits.RPO
+	return failing && (!mayPass || !isWithinLimit)
 }
 
 // CompleteAt returns [protection.Partition].CompleteAt.
@@ -98,6 +100,7 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 	if p.CompleteAt != 0 {
 		p.RPO = h.RPO
 	}
+
 	switch {
 	case h.state == messages.StateFailed:
 		p.Reason = "FAILED: " + h.Cause
@@ -122,7 +125,8 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.Level = protection.CatchingUp
 		p.Reason = "the initial copy is in progress"
 	case h.SeenLag > limits.Lag || h.RPO > limits.RPO: // Lag is unknown after each leader change, but these two are not
-		p.Level, p.Reason = protection.CatchingUp, fmt.Sprintf("up to %s and %s behind",
+		p.Level = protection.CatchingUp
+		p.Reason = fmt.Sprintf("up to %s and %s behind",
 			plural.Count(max(0, h.SeenLag), "record"), timefmt.Duration(h.RPO))
 	default:
 		p.Level = protection.Protected
@@ -150,7 +154,8 @@ func (h *Handle) Health(now time.Time) Health {
 	lag := h.lag.Snapshot()
 	health := assessHealth(h.Status(), lag, h.replica.State().End, now)
 	h.assessReplacement(&health, lag.Progress)
-	health.Damaged, health.transactional = h.replica.Log().Damaged(), h.transactions.mayHaveAny()
+	health.Damaged = h.replica.Log().Damaged()
+	health.transactional = h.transactions.mayHaveAny()
 	return health
 }
 
@@ -159,6 +164,7 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	if st.DesiredSince.IsZero() {
 		return h // the actor has not started yet
 	}
+
 	p := lag.Progress
 	mirroring := st.State == messages.StateMirroring
 	h.state = st.State
@@ -171,12 +177,17 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	age := func(millis int64) time.Duration {
 		return max(0, now.Sub(time.UnixMilli(cmp.Or(millis, st.DesiredSince.UnixMilli()))))
 	}
+
 	if mirroring {
-		p.End, h.Stale = end, age(p.SeenAt) > fetch.StaleAfter
+		p.End = end
+		h.Stale = age(p.SeenAt) > fetch.StaleAfter
 	}
 	if p.SeenAt != 0 {
-		h.SeenOffset, h.SeenLag, h.SeenAge = p.SourceOffset, p.Lag(), age(p.SeenAt)
+		h.SeenOffset = p.SourceOffset
+		h.SeenLag = p.Lag()
+		h.SeenAge = age(p.SeenAt)
 	}
+
 	if h.Stale {
 		h.End = end
 	}
@@ -188,13 +199,14 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 	if st.Desired != messages.DesiredStopped {
 		h.RPO = age(cmp.Or(p.CoveredAt, p.CopyStartedAt))
 	}
+
 	h.Stalled = st.Desired == messages.DesiredActive &&
 		min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
 	case h.fetchFailed:
-		h.Cause, h.leaderChange = lag.LastError.Err.Error(), fetch.IsLeaderChange(lag.LastError.Err)
+		h.Cause = lag.LastError.Err.Error()
 		// The coordinator reports a deleted topic, unless it is ephemeral.
-		h.leaderChange = h.leaderChange || fetch.IsUnknownToLeader(lag.LastError.Err)
+		h.leaderChange = fetch.IsLeaderChange(lag.LastError.Err) || fetch.IsUnknownToLeader(lag.LastError.Err)
 		h.diskLow = errors.Is(lag.LastError.Err, messages.ErrLowDiskSpace)
 	case h.Stale:
 		h.Cause = cmp.Or(lag.Delay, "the source has not responded")

@@ -66,7 +66,10 @@ func (p *partitionActor) jobFor(c actor.Context, o fsm.Output) job {
 		return job{run: func(ctx context.Context) fsm.Input { return w.runStopStep(ctx, o) }}
 	case fsm.OpenPartition:
 		p.openWork = o.Work
-		return job{openWork: o.Work, run: func(ctx context.Context) fsm.Input { w.makeWritable(ctx); return nil }}
+		return job{openWork: o.Work, run: func(ctx context.Context) fsm.Input {
+			w.makeWritable(ctx)
+			return nil
+		}}
 	default:
 		return job{run: func(context.Context) fsm.Input { return nil }}
 	}
@@ -77,18 +80,20 @@ func (p *partitionActor) fetchJob(c actor.Context, work uint32, leader *fetch.Le
 	incarnation := p.incarnation
 	root := c.ActorSystem().Root
 	self := c.Self()
+	notify := func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) }
 	a := fetch.Assignment{
-		TopicPartition: w.tp, TopicID: w.key.TopicID, LeaderEpoch: messages.NoEpoch, Sink: w.newSink(p.grant),
-		Lag:    w.lag,
-		Notify: func(e fetch.Event) { root.Send(self, fetchEvent{incarnation: incarnation, work: work, event: e}) },
+		TopicPartition: w.tp,
+		TopicID:        w.key.TopicID,
+		LeaderEpoch:    messages.NoEpoch,
+		Sink:           w.newSink(p.grant),
+		Lag:            w.lag,
+		Notify:         notify,
 	}
+
 	// Set mustFinish, so that the job is never canceled. A canceled job's request to start fetching
 	// could still reach the fetcher after a later request to stop fetching.
 	return job{mustFinish: true, run: func(ctx context.Context) fsm.Input {
-		err := w.withDiskSlot(ctx, func() error {
-			_, err := w.replica.SetMode(ctx, messages.ModeMirroring)
-			return err
-		})
+		err := w.setMode(ctx, messages.ModeMirroring)
 		if err == nil {
 			w.refill(ctx)
 			w.reconcileProgress(w.replica.State().End)
@@ -160,14 +165,19 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 	return f()
 }
 
+// setMode changes the replica's mode within the node's limit on concurrent disk operations.
+func (w worker) setMode(ctx context.Context, mode messages.Mode) error {
+	return w.withDiskSlot(ctx, func() error {
+		_, err := w.replica.SetMode(ctx, mode)
+		return err
+	})
+}
+
 // sealHeldLog freezes the log of a partition that is FAILED without automatic retries, by putting
 // the log in sealed mode. A sealed log accepts no records, and its retention and compaction are
 // suspended on every replica. If sealing fails, the next metadata refresh triggers another attempt.
 func (w worker) sealHeldLog(ctx context.Context) fsm.Input {
-	if err := w.withDiskSlot(ctx, func() error {
-		_, err := w.replica.SetMode(ctx, messages.ModeSealed)
-		return err
-	}); err != nil {
+	if err := w.setMode(ctx, messages.ModeSealed); err != nil {
 		w.manager.logStepFailure(w.tp, "seal a held partition", err)
 	}
 	return nil
@@ -189,7 +199,7 @@ func (w worker) stopFetching(ctx context.Context) error {
 // makeWritable switches the replica to writable mode, retrying until it succeeds or ctx ends.
 func (w worker) makeWritable(ctx context.Context) {
 	for {
-		err := w.withDiskSlot(ctx, func() error { _, err := w.replica.SetMode(ctx, messages.ModeWritable); return err })
+		err := w.setMode(ctx, messages.ModeWritable)
 		if err == nil || w.manager.config.Clock.Sleep(ctx, jobRetryDelay) != nil {
 			return
 		}

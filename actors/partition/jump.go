@@ -33,7 +33,9 @@ func (w worker) currentStop() messages.TopicStop {
 // records would otherwise get the offsets of a replaced log.
 func (w worker) wantsJump() bool {
 	p := w.lag.Snapshot().Progress
-	return (w.currentStop().OffsetJump && p.StoppedAt == 0) || w.replica.State().ModeOffset < p.Replacement.HeldEnd
+	isRequested := w.currentStop().OffsetJump && p.StoppedAt == 0
+	wouldReuseOffsets := w.replica.State().ModeOffset < p.Replacement.HeldEnd
+	return isRequested || wouldReuseOffsets
 }
 
 // keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers
@@ -53,11 +55,12 @@ func (w worker) appendJumpAndReset(ctx context.Context) error {
 	sourceID := w.manager.config.Source.SourceClusterID(w.mirror)
 	// The empty batch of a jump lacks its marker after a torn write, or if the source was lost between the two.
 	if last, _ := headerAt(log, log.End()-1); last.BeginsJump() {
-		if err := w.appendControlBatch(ctx,
-			batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)); err != nil {
+		reset := batch.MirrorPIDReset(last.LeaderEpoch, last.MaxTimestamp, sourceID)
+		if err := w.appendControlBatch(ctx, reset); err != nil {
 			return err
 		}
 	}
+
 	state := w.replica.State()
 	now := w.manager.config.Clock.Now()
 	if !w.wantsJump() {
@@ -66,15 +69,17 @@ func (w worker) appendJumpAndReset(ctx context.Context) error {
 		}
 		return w.appendControlBatch(ctx, batch.MirrorPIDReset(state.LeaderEpoch, now.UnixMilli(), sourceID))
 	}
+
 	marker, err := findMarker(log, state.ModeOffset)
 	if err != nil {
 		return fmt.Errorf("read the end of the log: %w", err)
 	}
+
 	jump := messages.OffsetJump{From: marker.BaseOffset - marker.Hole() - 1, To: marker.BaseOffset + 1}
 	if marker.Hole() == 0 {
 		jump = w.lag.Snapshot().Progress.PlanJump(state.End, now)
-		if err := w.appendControlBatch(ctx,
-			batch.OffsetJump(jump.From, jump.To, state.LeaderEpoch, now.UnixMilli(), sourceID)); err != nil {
+		batches := batch.OffsetJump(jump.From, jump.To, state.LeaderEpoch, now.UnixMilli(), sourceID)
+		if err := w.appendControlBatch(ctx, batches); err != nil {
 			return err
 		}
 	}
@@ -101,16 +106,20 @@ func (w worker) moveGroups(ctx context.Context) {
 	if !stop.Failover || w.manager.config.SkipMarkers == nil {
 		return
 	}
+
 	marker, err := findMarker(log, sealed)
 	if err == nil && marker.IsControl() {
 		err = w.manager.config.SkipMarkers(ctx, groups.MarkerRange{
-			TopicPartition: w.tp, From: endOfData(log, sealed), To: marker.BaseOffset + 1,
-			LeaderEpoch: marker.LeaderEpoch, StoppedAt: stop.At,
+			TopicPartition: w.tp,
+			From:           endOfData(log, sealed),
+			To:             marker.BaseOffset + 1,
+			LeaderEpoch:    marker.LeaderEpoch,
+			StoppedAt:      stop.At,
 		})
 	}
 	if err != nil && ctx.Err() == nil {
-		w.manager.config.Log.Warn("cannot move the caught-up groups past the markers of the failover; "+
-			"they lose no record",
+		w.manager.config.Log.Warn(
+			"cannot move the caught-up groups past the markers of the failover; they lose no record",
 			zap.String(messages.FieldTopic, w.tp.Topic),
 			zap.Int32(messages.FieldPartition, w.tp.Partition), zap.Error(err))
 	}
@@ -138,7 +147,8 @@ func findMarker(log persistence.Log, sealed int64) (marker batch.Header, _ error
 func endOfData(log persistence.Log, end int64) int64 {
 	for range trailingBatchesMax {
 		h, err := headerAt(log, end-1)
-		if err != nil || h.BaseOffset >= end || (h.Records > 0 && !h.IsControl()) {
+		hasData := h.Records > 0 && !h.IsControl()
+		if err != nil || h.BaseOffset >= end || hasData {
 			break
 		}
 		end = h.BaseOffset - h.Hole()

@@ -136,18 +136,24 @@ func NewManager(ctx context.Context, config Config) *Manager {
 		config.DiskParallel = 256
 	}
 	ps := &Manager{
-		config: config, principal: fmt.Sprintf("User:node-%d", config.Node),
+		config:    config,
+		principal: fmt.Sprintf("User:node-%d", config.Node),
 		diskSlots: make(chan struct{}, config.DiskParallel),
 		searching: make(chan struct{}, 1),
 	}
+
 	ps.image.Store(metadata.EmptyImage())
 	ps.progress.Store(&ProgressTable{})
 	ctx, ps.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	root := config.System.Root
 	ps.batcher = root.SpawnPrefix(actors.Props(config.Clock, config.Log, func() actor.Actor {
 		k := &batcher{
-			states: config.States, bumper: config.Bumper, clock: config.Clock, log: config.Log.Named("state-batcher"),
-			workers: &ps.workers, mirrors: map[string]*mirrorQueue{},
+			states:  config.States,
+			bumper:  config.Bumper,
+			clock:   config.Clock,
+			log:     config.Log.Named("state-batcher"),
+			workers: &ps.workers,
+			mirrors: map[string]*mirrorQueue{},
 		}
 		k.ctx, k.cancel = context.WithCancel(ctx)
 		return k
@@ -200,6 +206,7 @@ func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topi
 		}
 		return true
 	})
+
 	for _, reply := range replies {
 		select {
 		case ok, answered := <-reply:
@@ -229,6 +236,7 @@ func (m *Manager) ReadStates(
 	for i, tp := range tps {
 		reads[i] = coordinator.Read{Partition: tp, Epoch: messages.NoEpoch}
 	}
+
 	until := m.config.Clock.Now().Add(readStatesLimit)
 	for {
 		results, err := coordinator.ReadStates(ctx, m.config.States, mirror, reads)
@@ -308,12 +316,14 @@ func (m *Manager) Close() error {
 		m.workers.Wait()
 		return nil
 	}
+
 	m.cancel()
 	err := m.config.System.Root.StopFuture(m.pid).Wait()
 	kerr := m.config.System.Root.StopFuture(m.batcher).Wait()
 	if err == nil {
 		err = kerr
 	}
+
 	m.workers.Wait()
 	if err != nil {
 		return fmt.Errorf("stop partitions: %w", err)

@@ -68,10 +68,11 @@ func (t ProgressTable) Encode() ([]byte, error) {
 func (t ProgressTable) Merge(encoded []byte) error {
 	var body []byte
 	var ok bool
-	if n := len(encoded) - crc32.Size; n > 0 &&
-		crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
+	n := len(encoded) - crc32.Size
+	if n > 0 && crc32.ChecksumIEEE(encoded[:n]) == binary.BigEndian.Uint32(encoded[n:]) {
 		body, ok = bytes.CutPrefix(encoded[:n], []byte(progressFormat))
 	}
+
 	size := binary.Size(progressRow{})
 	var padding []byte
 	if !ok {
@@ -82,6 +83,7 @@ func (t ProgressTable) Merge(encoded []byte) error {
 	if !ok || len(body)%size != 0 {
 		return errors.New("the progress table is damaged or has an unknown format")
 	}
+
 	for row := range slices.Chunk(body, size) {
 		var r progressRow
 		if _, err := binary.Decode(append(row, padding...), binary.BigEndian, &r); err != nil {
@@ -116,6 +118,7 @@ func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTab
 	if old := m.progress.Swap(&t); maps.Equal(*old, t) {
 		return nil
 	}
+
 	encoded, err := t.Encode()
 	if err != nil {
 		return err
@@ -146,6 +149,7 @@ func (w worker) progressFor(state messages.State) messages.Progress {
 	if state == messages.StateStopped {
 		w.setReplacement(messages.Replacement{Incomplete: w.lag.Snapshot().Progress.Replacement.Incomplete})
 	}
+
 	switch stopped := w.lag.Snapshot().Progress.StoppedAt != 0; {
 	case state == messages.StateStopped && !stopped:
 		image := w.manager.image.Load()
@@ -225,6 +229,7 @@ func (w worker) reconcileProgress(endOffset int64) {
 		}
 		known.CompleteAt = min(known.CompleteAt, max(0, newest.Timestamp))
 	}
+
 	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
 		p.End = endOffset
 		p.CompleteAt = known.CompleteAt

@@ -36,9 +36,11 @@ func (w worker) replacementOf(from, to int64) messages.Replacement {
 	state := w.replica.State()
 	before := w.lag.Snapshot().Progress.Replacement
 	r := messages.Replacement{
-		Compacted: w.isCompacted(), HeldEnd: max(before.HeldEnd, state.End),
-		Since: w.manager.config.Clock.Now().UnixMilli(),
-		Start: max(from, dueStart(w.replica, w.lag, state)), End: state.End,
+		Compacted: w.isCompacted(),
+		HeldEnd:   max(before.HeldEnd, state.End),
+		Since:     w.manager.config.Clock.Now().UnixMilli(),
+		Start:     max(from, dueStart(w.replica, w.lag, state)),
+		End:       state.End,
 		// The log is sealed until it gets the first batch of its new source.
 		Reversed: before.Reversed && state.Mode == messages.ModeSealed,
 	}
@@ -100,6 +102,7 @@ func planRestoration(replica Replica, p messages.Progress) restoration {
 	if state.LogStart >= r.End || (state.End >= r.End && !lacksKeys) {
 		return restoration{}
 	}
+
 	entry, _ := replica.Quarantined(0, func(e messages.QuarantineEntry) bool {
 		// The quarantine can also have the entries of earlier replacements.
 		isOwn := e.EndOffset == r.End || e.Time.UnixMilli() >= r.Since-messages.ClockSkewMillisMax
@@ -110,6 +113,7 @@ func planRestoration(replica Replica, p messages.Progress) restoration {
 	if r.Reversed && !r.Compacted {
 		from = max(from, state.End)
 	}
+
 	// The cause of a recopy is that its entry lacks the earlier values of some keys.
 	complete := entry.ID != "" && entry.StartOffset <= from && entry.Reason != messages.RemovalRecopy
 	return restoration{needed: true, entry: entry, from: max(from, entry.StartOffset), complete: complete}
@@ -154,18 +158,22 @@ func (w worker) restoreReplaced(ctx context.Context, sealed int64) (int64, error
 	if !plan.needed || w.replica.State().End > sealed { // an earlier attempt has gone on to append markers
 		return sealed, nil
 	}
+
 	r.HeldEnd = max(r.HeldEnd, sealed)
 	w.setReplacement(r)
 	var failure error
 	if plan.entry.ID != "" {
-		if failure = w.restore(ctx, plan, r); failure != nil && !isUnrecoverable(failure) {
+		failure = w.restore(ctx, plan, r)
+		if failure != nil && !isUnrecoverable(failure) {
 			return sealed, failure
 		}
 	}
+
 	sealed, err := w.replica.SetMode(ctx, messages.ModeSealed)
 	if err != nil {
 		return sealed, err
 	}
+
 	now := w.manager.config.Clock.Now()
 	incomplete := failure != nil || !plan.complete
 	w.lag.Update(now, func(p *messages.Progress) {
@@ -175,6 +183,7 @@ func (w worker) restoreReplaced(ctx context.Context, sealed int64) (int64, error
 			p.CompactionRiskAt = now.UnixMilli()
 		}
 	})
+
 	log := w.manager.config.Log.With(zap.String(messages.FieldTopic, w.tp.Topic),
 		zap.Int32(messages.FieldPartition, w.tp.Partition), zap.String("entry", plan.entry.ID),
 		zap.Int64("end", sealed))
@@ -196,6 +205,7 @@ func (w worker) restore(ctx context.Context, plan restoration, r messages.Replac
 	if _, err := w.replica.SetMode(ctx, messages.ModeMirroring); err != nil {
 		return err
 	}
+
 	var fed messages.TargetPartition
 	if reversal := w.topicStart().Reversal; r.Reversed && reversal != nil {
 		fed = w.fedPartition(*reversal)
@@ -206,12 +216,14 @@ func (w worker) restore(ctx context.Context, plan restoration, r messages.Replac
 	} else if err := w.abortBefore(ctx, plan.entry.StartOffset); err != nil {
 		return err
 	}
+
 	isReplaced := func(e messages.QuarantineEntry) bool { return e.ID == plan.entry.ID }
 	_, replaced := w.replica.Quarantined(max(plan.from, state.End), isReplaced)
 	failure := w.appendRestored(ctx, replaced, fed, r.End)
 	if failure != nil && !isUnrecoverable(failure) {
 		return failure
 	}
+
 	// If the marker of an open transaction is missing, its producer's next one would decide it.
 	end := w.replica.State().End
 	mayLackMarkers := failure != nil || (plan.entry.Reason == messages.RemovalMissedCompaction && end <= r.End)
@@ -232,10 +244,12 @@ func (w worker) setCopyAside(ctx context.Context, plan restoration) (func(messag
 	if earlier, _ := w.replica.Quarantined(0, match); earlier.ID != "" || w.replica.State().End <= plan.from {
 		return match, nil
 	}
+
 	// Without room for both, the log would end up with less than it has now.
 	if err := w.replica.ReserveDisk(ctx, plan.entry.Bytes+w.replica.Log().SizeBytes(), true); err != nil {
 		return nil, err
 	}
+
 	return match, w.withDiskSlot(ctx, func() error {
 		_, err := w.replica.Truncate(ctx, plan.from, why)
 		return err
@@ -284,6 +298,7 @@ func (w worker) appendDuringStop(ctx context.Context, batches []byte) error {
 			return err
 		}
 	}
+
 	epoch := w.replica.Log().LatestEpoch()
 	for h, b, rest, err := batch.Next(batches); err == nil; h, b, rest, err = batch.Next(rest) {
 		epoch = max(epoch, h.LeaderEpoch) // the epochs of two clusters need not be in order
@@ -294,6 +309,7 @@ func (w worker) appendDuringStop(ctx context.Context, batches []byte) error {
 			return err
 		}
 	}
+
 	return w.withDiskSlot(ctx, func() error {
 		sink := w.newSink(nil)
 		_, err := sink.AppendMirror(ctx, sink.State().End, batches)

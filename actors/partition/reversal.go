@@ -79,15 +79,18 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 	if _, err := source.SourceEpoch(ctx, w.mirror, w.tp); err != nil { // it also checks the topic ID
 		return failureInput(work, "find the topic on the source", err)
 	}
+
 	fed := w.fedPartition(r)
 	limit := state.End
 	if len(fed.Lineage) == 0 {
 		limit = state.LogStart
 	}
+
 	shared, err := source.CommonPrefix(ctx, w.mirror, w.tp, fedLog{LocalLog: sink, fed: fed}, limit)
 	if err != nil {
 		return failureInput(work, "compare the log with the source", err)
 	}
+
 	// A refill must not leave out records that the source has, or bring back those that its cleaner has removed.
 	refills := shared.Proven && state.LogStart <= shared.SourceStart && !w.isCompacted()
 	restartAt := min(state.LogStart, shared.SourceStart)
@@ -149,6 +152,7 @@ func (w worker) refill(ctx context.Context) {
 	if !start.ByReversal() || !w.lag.Snapshot().Progress.Replacement.Reversed {
 		return
 	}
+
 	sink := w.newSink(nil)
 	detail := reversalDetail(*start.Reversal, true)
 	end := sink.State().End
@@ -158,6 +162,7 @@ func (w worker) refill(ctx context.Context) {
 	if entry.StartOffset > end { // its first segments have been evicted
 		return
 	}
+
 	err := w.refillFrom(ctx, sink, batches, w.fedPartition(*start.Reversal))
 	reached := w.replica.State().End
 	fields := []zap.Field{
@@ -194,7 +199,9 @@ func (w worker) refillFrom(
 		}
 		// Eviction can remove segments during the refill.
 		h, _ := batch.ParseHeader(b)
-		if h.BaseOffset-h.Hole() > next || (h.BaseOffset < next && w.replica.State().LogStart < next) {
+		leavesGap := h.BaseOffset-h.Hole() > next
+		overlaps := h.BaseOffset < next && w.replica.State().LogStart < next
+		if leavesGap || overlaps {
 			return fmt.Errorf("the batch at offset %d does not follow offset %d", h.BaseOffset, next)
 		}
 		if err := out.add(h, b); err != nil {

@@ -38,6 +38,7 @@ func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollba
 	case !ok:
 		return nil, rewindError(errNoRestorePoint)
 	}
+
 	p := then.Partition(w.tp.Partition)
 	r := &rollback{
 		worker:  w,
@@ -47,6 +48,7 @@ func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollba
 		rewound: &p,
 		strict:  !stop.AcceptsLoss,
 	}
+
 	r.plan = cut.Rollback{
 		Partition: cut.Partition{End: p.End, Stable: p.Stable, Start: p.Start, Commit: p.Commit},
 		Until:     &p.Until,

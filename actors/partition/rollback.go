@@ -55,6 +55,7 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 	if t == nil || !t.Stop.Covers(w.tp.Partition) {
 		return nil, nil
 	}
+
 	stop := t.Stop
 	if stop.RewindTo != 0 && !stop.Kept {
 		return w.rewindFor(ctx, stop)
@@ -65,6 +66,7 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 		}
 		return nil, nil
 	}
+
 	point, partial, err := w.manager.config.Decision(ctx, w.mirror, t.Name, stop.At)
 	entry, ok := point.Of(w.tp, stop.At)
 	if !ok {
@@ -73,6 +75,7 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 		}
 		return nil, err
 	}
+
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
 	r.plan = cut.Rollback{Partition: entry, Overrun: w.lag.DueStart() > entry.End, Log: r}
 	r.why = messages.Removal{
@@ -150,11 +153,14 @@ func (r *rollback) truncate() error {
 			return missed
 		}
 		err := cmp.Or(r.plan.Truncate(), missed)
-		if start, mirrored, _ := r.Bounds(); err == nil && (start > r.plan.End || mirrored < r.plan.End) {
+		start, mirrored, _ := r.Bounds()
+		containsPoint := start <= r.plan.End && r.plan.End <= mirrored
+		if err == nil && !containsPoint {
 			err = errUnreachable
 		}
 		return err
 	})
+
 	_, mirrored, end := r.Bounds()
 	if end < min(before, r.plan.End) { // the log from before a gap was restored only in part
 		r.clampOffsets(end)
@@ -162,6 +168,7 @@ func (r *rollback) truncate() error {
 	if undone < 0 {
 		undone = r.countUndone()
 	}
+
 	r.lag.Update(r.manager.config.Clock.Now(), func(p *messages.Progress) {
 		p.End = min(p.End, mirrored)
 		p.CoveredAt = min(p.CoveredAt, r.at)
@@ -247,8 +254,8 @@ func (r *rollback) Read(from, to int64) cut.Batches {
 // Truncate implements [cut.Log].
 func (r *rollback) Truncate(offset int64) error {
 	compacted := offset > r.replica.State().LogStart && r.replica.TruncationNeedsRecopy(offset)
-	if action, _ := fsm.DecideRemoval(r.why.Reason,
-		fsm.RemovalFacts{Compacted: compacted}); action != fsm.RemoveRecords {
+	action, _ := fsm.DecideRemoval(r.why.Reason, fsm.RemovalFacts{Compacted: compacted})
+	if action != fsm.RemoveRecords {
 		return errCompacted
 	}
 	copied, err := bytesCopiedBy(r.replica, r.plan.Stable, offset)
@@ -308,8 +315,11 @@ func (r *rollback) Append(batches []byte) error { return r.appendControlBatch(r.
 // BeforeGap implements [cut.Log]. It yields nothing if the log is too large to be restored.
 func (r *rollback) BeforeGap(from, end int64) cut.Batches {
 	entry, batches := r.replica.Quarantined(from, isLogBeforeGap(end))
-	bytes := int64(float64(entry.Bytes) * float64(max(0, end-max(from, entry.StartOffset))) / float64(max(1,
-		entry.EndOffset-entry.StartOffset)))
+
+	// Estimate the size from the share of the entry's offsets that is needed.
+	needed := max(0, end-max(from, entry.StartOffset))
+	all := max(1, entry.EndOffset-entry.StartOffset)
+	bytes := int64(float64(entry.Bytes) * float64(needed) / float64(all))
 	if bytes > restoreBytesMax || r.replica.ReserveDisk(r.ctx, bytes, true) != nil {
 		return func(func([]byte, error) bool) {}
 	}

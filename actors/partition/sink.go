@@ -91,8 +91,10 @@ func (s *replicaSink) decideRemoval(why *messages.Removal, compacted bool) (fsm.
 // if the entire log must be removed and copied again.
 func (s *replicaSink) decideTruncation(offset int64, why messages.Removal) (int64, messages.Removal, error) {
 	state := s.replica.State()
-	action, err := s.decideRemoval(&why, offset > state.LogStart && offset < state.End &&
-		s.replica.TruncationNeedsRecopy(offset))
+	isWithinLog := state.LogStart < offset && offset < state.End
+	compacted := isWithinLog && s.replica.TruncationNeedsRecopy(offset)
+
+	action, err := s.decideRemoval(&why, compacted)
 	if action == fsm.RemoveLog {
 		why.Detail = fmt.Sprintf("the whole log is copied again, because a truncation to offset %d (%s) reaches into "+
 			"a compacted range", offset, why.Reason)
@@ -110,9 +112,13 @@ func (s *replicaSink) State() fetch.LocalState {
 	st := s.replica.State()
 	s.generation.Store(st.Generation)
 	local := fetch.LocalState{
-		LogStart: dueStart(s.replica, s.lag, st), HighWatermark: st.HighWatermark, End: st.End,
-		LeaderEpoch: st.LeaderEpoch, LatestEpoch: s.replica.Log().LatestEpoch(),
+		LogStart:      dueStart(s.replica, s.lag, st),
+		HighWatermark: st.HighWatermark,
+		End:           st.End,
+		LeaderEpoch:   st.LeaderEpoch,
+		LatestEpoch:   s.replica.Log().LatestEpoch(),
 	}
+
 	// The source has none of the batches, not even the last.
 	if s.lag != nil && st.End > st.LogStart && s.lag.GapEnd() == st.End {
 		local.LogStart = st.End
@@ -161,10 +167,10 @@ func (s *replicaSink) Truncate(ctx context.Context, offset int64, why messages.R
 		return fetch.Truncation{}, err
 	}
 	endOffset := s.endAfterTruncation(offset)
-	return s.clampAndRemove(ctx, endOffset, s.replacementAfter(why.Reason, endOffset, validEnd),
-		func() (persistence.Truncation, error) {
-			return s.replica.Truncate(ctx, offset, why)
-		})
+	replaced := s.replacementAfter(why.Reason, endOffset, validEnd)
+	return s.clampAndRemove(ctx, endOffset, replaced, func() (persistence.Truncation, error) {
+		return s.replica.Truncate(ctx, offset, why)
+	})
 }
 
 // endAfterTruncation returns the start of the batch that contains an offset.
@@ -191,6 +197,7 @@ func (s *replicaSink) clampAndRemove(
 			return fetch.Truncation{}, err
 		}
 	}
+
 	truncation, err := remove()
 	s.noteTruncation()
 	if end := s.replica.State().End; end < replaced.End {
@@ -201,6 +208,7 @@ func (s *replicaSink) clampAndRemove(
 			p.CompleteAt = 0
 		})
 	}
+
 	if shortens && err == nil {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; "+
@@ -220,7 +228,10 @@ const clampStopGrace = time.Second
 func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	watched := make(chan struct{})
-	defer func() { cancel(); <-watched }()
+	defer func() {
+		cancel()
+		<-watched
+	}()
 	go func() {
 		defer close(watched)
 		for s.manager.config.Clock.Sleep(ctx, clampStopGrace) == nil {
@@ -242,13 +253,15 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 func (s *replicaSink) RestartAt(
 	ctx context.Context, offset int64, why messages.Removal,
 ) (_ fetch.Truncation, err error) {
-	if state := s.replica.State(); why.Reason == messages.RemovalSourceGap && state.LogStart < state.End &&
-		s.neverCopied(offset) {
+	state := s.replica.State()
+	hasRecords := state.LogStart < state.End
+	if why.Reason == messages.RemovalSourceGap && hasRecords && s.neverCopied(offset) {
 		why = messages.Removal{
 			Reason: messages.RemovalLocalRecords,
 			Detail: why.Detail + ", because its start position has left out the records that this cluster has",
 		}
 	}
+
 	if action, err := s.decideRemoval(&why, false); action == fsm.KeepRecords {
 		return fetch.Truncation{}, err
 	}
@@ -270,15 +283,16 @@ func (s *replicaSink) RestartAt(
 			return fetch.Truncation{From: offset, To: offset}, sinkError(err)
 		}
 	}
-	return s.clampAndRemove(ctx, offset, s.replacementAfter(why.Reason, 0, math.MaxInt64),
-		func() (persistence.Truncation, error) {
-			truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
-			if err == nil {
-				s.generation.Store(generation)
-				s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
-			}
-			return truncation, err
-		})
+
+	replaced := s.replacementAfter(why.Reason, 0, math.MaxInt64)
+	return s.clampAndRemove(ctx, offset, replaced, func() (persistence.Truncation, error) {
+		truncation, generation, err := s.replica.RestartAt(ctx, offset, why)
+		if err == nil {
+			s.generation.Store(generation)
+			s.transactions.skippedAt.Store(s.manager.config.Clock.Now().UnixMilli())
+		}
+		return truncation, err
+	})
 }
 
 // neverCopied reports whether a start position explains that the source's log starts at offset. The source has

@@ -39,10 +39,12 @@ func (w worker) runStopStep(ctx context.Context, o fsm.RunStep) fsm.Input {
 	}
 }
 
+// stopFetchingAndSeal performs the first step of a stop, after which the log's mirrored records are final.
 func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input {
 	if err := w.stopFetching(ctx); err != nil {
 		return nil
 	}
+
 	var sealed int64
 	err := w.withDiskSlot(ctx, func() (err error) {
 		sealed, err = w.replica.SetMode(ctx, messages.ModeSealed)
@@ -51,10 +53,12 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	if err != nil {
 		return failureInput(work, "seal", err)
 	}
+
 	w.reconcileProgress(sealed)
 	if sealed, err = w.restoreReplaced(ctx, sealed); err != nil {
 		return failureInput(work, "restore the log from the quarantine", err)
 	}
+
 	in := fsm.Sealed{Work: work, LastEpoch: messages.NoEpoch, ResetEpoch: messages.NoEpoch}
 	// An earlier attempt may have truncated the log below it.
 	start := max(dueStart(w.replica, w.lag, w.replica.State()), w.lag.DueStart())
@@ -70,6 +74,7 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	if err != nil {
 		return failureInput(work, "roll back", err)
 	}
+
 	if sealed > 0 {
 		in.LastEpoch = w.replica.Log().EpochForOffset(sealed - 1)
 	}
@@ -77,6 +82,7 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 	if w.lag.GapEnd() > sealed {
 		w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.Gap = messages.OffsetJump{} })
 	}
+
 	if r != nil || w.currentStop().Failover {
 		return in // the last batch does not tell all that was done, so all steps are repeated
 	}
@@ -117,6 +123,7 @@ func (w worker) bumpEpochForStop(ctx context.Context, o fsm.RunStep) fsm.Input {
 	if minEpoch <= messages.SourceEpochMax-stopEpochGap { // the controller refuses a gap near the limit
 		minEpoch += stopEpochGap
 	}
+
 	for {
 		err := w.requestEpochBump(ctx, minEpoch)
 		if err == nil {
@@ -130,6 +137,7 @@ func (w worker) bumpEpochForStop(ctx context.Context, o fsm.RunStep) fsm.Input {
 			}
 			return fsm.StepDone{Work: o.Work, Step: o.Step, Epoch: epoch}
 		}
+
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -181,6 +189,7 @@ func (w worker) appendMarkers(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	log := w.replica.Log()
 	for open := range slices.Chunk(log.OpenTransactions(), abortMarkersMax) {
 		var markers []byte
@@ -189,8 +198,8 @@ func (w worker) appendMarkers(ctx context.Context) error {
 			if r.commits(txn) {
 				marker = batch.CommitMarker
 			}
-			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn),
-				w.manager.config.Clock.Now().UnixMilli())...)
+			now := w.manager.config.Clock.Now().UnixMilli()
+			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), now)...)
 		}
 		if err := w.appendControlBatch(ctx, markers); err != nil {
 			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)
@@ -227,6 +236,7 @@ func (w worker) resetProducers(ctx context.Context) bool {
 		if err == nil {
 			return true
 		}
+
 		w.manager.logStepFailure(w.tp, "append MIRROR_PID_RESET", err)
 		if w.manager.config.Clock.Sleep(ctx, stopResetDelay) != nil {
 			return false

@@ -74,6 +74,7 @@ func (s *supervisor) apply(c actor.Context, m imageApplied) {
 		}
 		return
 	}
+
 	for _, t := range m.image.Topics() {
 		s.reconcileTopic(c, t.Name, previous)
 	}
@@ -82,6 +83,7 @@ func (s *supervisor) apply(c actor.Context, m imageApplied) {
 			s.stop(c, h)
 		}
 	}
+
 	for tp := range s.watches {
 		if m.image.Topic(tp.Topic) == nil {
 			s.unwatch(tp)
@@ -100,6 +102,7 @@ func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *meta
 			s.reconcile(c, t, int32(n))
 		}
 	}
+
 	old := previous.Topic(name)
 	for n := count; old != nil && n < len(old.Partitions); n++ {
 		tp := messages.TopicPartition{Topic: name, Partition: int32(n)}
@@ -122,6 +125,7 @@ func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition
 		actors.SendAfter(c, config.Clock, replicaRetryDelay, recheck{tp: tp})
 		return nil
 	}
+
 	w := s.watches[tp]
 	if w == nil || w.replica != replica {
 		s.unwatch(tp)
@@ -161,14 +165,23 @@ func (s *supervisor) reconcile(c actor.Context, t *metadata.Topic, n int32) {
 	part := t.Partitions[n]
 	tp := messages.TopicPartition{Topic: t.Name, Partition: n}
 	want := assignment{
-		key: t.Key(n), tp: tp, mirror: t.Mirror, desired: t.Desired, epoch: part.LeaderEpoch,
+		key:      t.Key(n),
+		tp:       tp,
+		mirror:   t.Mirror,
+		desired:  t.Desired,
+		epoch:    part.LeaderEpoch,
 		replicas: len(part.Replicas),
 	}
+
 	replica, term := s.leaderReplica(c, tp, part.Leader == s.manager.config.Node && NeedsActors(s.image, t))
 	led := replica != nil
+
 	h := s.children[tp]
+	isSamePartition := h != nil && h.Key == want.key && h.Mirror == want.mirror
+	isSameLeadership := h != nil && h.term == term && h.replica == replica
+	mayContinue := led && isSamePartition && isSameLeadership
 	switch {
-	case h != nil && (!led || h.Key != want.key || h.Mirror != want.mirror || h.term != term || h.replica != replica):
+	case h != nil && !mayContinue:
 		if h.Key == want.key {
 			// Give the actor the new metadata before stopping it. If the topic has left the mirror,
 			// the actor must know that, or it would leave the partition rejecting client writes.
@@ -213,7 +226,8 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 	h.assigned.Store(&a)
 	h.pid = c.SpawnPrefix(actors.Props(ps.config.Clock, ps.config.Log, func() actor.Actor {
 		w := &partitionActor{
-			manager: ps, handle: h,
+			manager: ps,
+			handle:  h,
 			worker: worker{
 				manager:      ps,
 				lag:          h.lag,

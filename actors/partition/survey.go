@@ -60,8 +60,10 @@ func (m *Manager) Logs(mirror string) Reported[rewind.Log] {
 			}
 		}
 		state := h.replica.State()
-		l.Start, l.DueStart, l.End, l.Lineage = state.LogStart, dueStart(h.replica, h.lag, state),
-			state.End, state.Lineage
+		l.Start = state.LogStart
+		l.DueStart = dueStart(h.replica, h.lag, state)
+		l.End = state.End
+		l.Lineage = state.Lineage
 		l.Cuts = h.cuts()
 		return l, h.Status().State != messages.StateUnknown
 	})
@@ -88,8 +90,10 @@ func (m *Manager) Remains(q RemainsRequest) Reported[rewind.Remains] {
 			return r, false
 		}
 		state := h.replica.State()
-		r.Left = countOffsets(h.replica, max(dueStart(h.replica, h.lag, state), h.lag.GapEnd()),
-			max(state.End, h.lag.Snapshot().Progress.SourceOffset))
+		from := max(dueStart(h.replica, h.lag, state), h.lag.GapEnd())
+		to := max(state.End, h.lag.Snapshot().Progress.SourceOffset)
+		r.Left = countOffsets(h.replica, from, to)
+
 		offsets, expireAt := h.replica.QuarantinedRemovals(time.UnixMilli(since))
 		if offsets > 0 {
 			r.Quarantined = offsets
@@ -115,6 +119,10 @@ type watchedTally struct {
 	lineage int64
 }
 
+func (t *watchedTally) isFor(p messages.RestorePartition) bool {
+	return t.Point.Until == p.Until && t.Point.End == p.End && slices.Equal(t.Point.Commit, p.Commit)
+}
+
 // Count counts what a rewind would remove. If it runs out of time, the next call continues.
 func (m *Manager) Count(q CountRequest) Reported[rewind.Count] {
 	began := m.config.Clock.Now()
@@ -126,7 +134,8 @@ func (m *Manager) Count(q CountRequest) Reported[rewind.Count] {
 		p := messages.RestoreTopic{Partitions: partitions}.Partition(h.TopicPartition.Partition)
 		_, kept := slices.BinarySearch(q.Keep, h.TopicPartition.Topic)
 		c.HasGap = h.lag.GapEnd() > p.Start
-		if c.Written = began.Sub(time.UnixMilli(h.rewinds.appendedAt.Load())) < writtenWithin; c.Written {
+		c.Written = began.Sub(time.UnixMilli(h.rewinds.appendedAt.Load())) < writtenWithin
+		if c.Written {
 			c.Producers = latestProducers(h.replica.Log())
 		}
 		if kept && !h.transactions.mayHaveAny() {
@@ -169,12 +178,13 @@ func latestProducers(log persistence.Log) (ids []int64) {
 func (w *rewindWatch) count(r Replica, p messages.RestorePartition, isLate func() bool) (c rewind.Count, err error) {
 	state := r.State()
 	t := w.tally.Swap(nil)
-	if t == nil || t.lineage != state.Lineage || t.Point.Until != p.Until || t.Point.End != p.End ||
-		!slices.Equal(t.Point.Commit, p.Commit) {
+	if t == nil || t.lineage != state.Lineage || !t.isFor(p) {
 		t = &watchedTally{rewind.NewTally(p), state.Lineage}
 	}
 	defer w.tally.Store(t)
-	for t.Next = max(t.Next, state.LogStart); t.Next < state.End && err == nil && !isLate(); {
+
+	t.Next = max(t.Next, state.LogStart)
+	for t.Next < state.End && !isLate() {
 		var next int64
 		at := t.Next
 		next, err = visitHeaders(r.Log(), at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error {

@@ -51,7 +51,8 @@ type firstTransaction struct {
 
 func (t *transactionWatch) begin(log persistence.Log, now time.Time) {
 	t.once.Do(func() {
-		if t.from = log.End(); t.from > 0 {
+		t.from = log.End()
+		if t.from > 0 {
 			t.skippedAt.Store(now.UnixMilli())
 		}
 		t.had = t.from > 0 && hasTransactionalProducers(log)
@@ -137,6 +138,7 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 	isFull := func(s *cut.Scanner) bool {
 		return s.Runs() >= max(reportRunsMin, runsLeft/reportShares) || m.config.Clock.Now().Sub(now) >= reportDuration
 	}
+
 	m.Range(func(h *Handle) bool {
 		if h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
 			return true
@@ -155,7 +157,8 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 			r, err = h.firstReport(now, !requested || p.Offset == messages.NoOffset, isFull)
 		}
 		if err == nil {
-			r.TopicPartition, r.Epoch = h.TopicPartition, h.replica.Log().EpochForOffset(r.End-1)
+			r.TopicPartition = h.TopicPartition
+			r.Epoch = h.replica.Log().EpochForOffset(r.End - 1)
 			r.Copy = h.describeCopy(p.Point, func() bool { return m.config.Clock.Now().Sub(now) >= reportDuration })
 			log := rewind.Log{Lineage: h.replica.State().Lineage, Cuts: h.cuts()}
 			r.Lineage = &log.Lineage
@@ -163,7 +166,7 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 				r.Copy.Truncated = !log.Keeps(*p.Lineage, p.Point.End)
 			}
 			reports = append(reports, r)
-			runsLeft = runsLeft - len(r.Runs)
+			runsLeft -= len(r.Runs)
 		}
 		return true
 	})
@@ -189,6 +192,7 @@ func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy
 	if c.Start > point.End { // a rollback keeps what the window has kept from before a gap
 		c.Start = max(state.LogStart, point.Start)
 	}
+
 	if c.Start > point.End {
 		if entry, _ := h.replica.Quarantined(0, isLogBeforeGap(point.End)); entry.ID != "" {
 			c.Start = entry.StartOffset
@@ -198,18 +202,24 @@ func (h *Handle) describeCopy(point *cut.Partition, isLate func() bool) cut.Copy
 		tail = &watchedTail{cut.NewTail(point.Stable), state.Generation}
 	}
 	defer h.transactions.tail.Store(tail)
-	for tail.Skip(state.LogStart); tail.Next() < state.End && !h.transactions.isPlainFrom(tail.Next()); {
+
+	add := func(h batch.Header, control []byte) error {
+		tail.Add(h, control)
+		return nil
+	}
+	tail.Skip(state.LogStart)
+	for tail.Next() < state.End && !h.transactions.isPlainFrom(tail.Next()) {
 		at := tail.Next()
-		next, err := visitHeaders(h.replica.Log(), at, state.End, reportChunkBytes,
-			func(h batch.Header, control []byte) error {
-				tail.Add(h, control)
-				return nil
-			})
-		if err != nil || next <= at || (isLate() && next < state.End) {
+		next, err := visitHeaders(h.replica.Log(), at, state.End, reportChunkBytes, add)
+		if err != nil || next <= at {
+			return c
+		}
+		if isLate() && next < state.End {
 			return c
 		}
 		tail.Skip(next)
 	}
+
 	tail.Skip(state.End)
 	c.Undo = new(tail.Undo(*point))
 	return c
@@ -239,6 +249,7 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 	case h.transactions.isPlainFrom(p.Offset):
 		return TransactionsReport{Report: cut.Report{End: state.End}}, nil
 	}
+
 	scanner := cut.NewScanner(p.Offset)
 	for at := p.Offset; at < state.End && !isFull(scanner); {
 		next, err := visitHeaders(log, at, state.End, reportChunkBytes, func(h batch.Header, control []byte) error {
@@ -250,8 +261,9 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 		if errors.Is(err, errFull) {
 			break
 		}
-		if errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt) ||
-			(err == nil && next <= at) {
+		isUnreadable := errors.Is(err, persistence.ErrOffsetOutOfRange) || errors.Is(err, batch.ErrCorrupt)
+		endsEarly := err == nil && next <= at
+		if isUnreadable || endsEarly {
 			err = errDiscontinuous
 		}
 		at = next
@@ -259,6 +271,7 @@ func (h *Handle) reportFrom(p Position, isFull func(*cut.Scanner) bool) (Transac
 			return TransactionsReport{}, err
 		}
 	}
+
 	report, complete := scanner.Report()
 	if !complete {
 		return TransactionsReport{}, errDiscontinuous
@@ -273,19 +286,23 @@ func (h *Handle) firstReport(now time.Time, whole bool, isFull func(*cut.Scanner
 	t := &h.transactions
 	// The skipped batches may have been transactional.
 	whole = whole && now.Sub(time.UnixMilli(t.skippedAt.Load())) > firstTransactionAge
-	if first := t.first.Load(); whole && !t.had && first != nil && now.Sub(first.at) < firstTransactionAge {
-		if r, err := h.reportFrom(Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch},
-			isFull); err == nil {
+	first := t.first.Load()
+	isRecent := first != nil && now.Sub(first.at) < firstTransactionAge
+	if whole && !t.had && isRecent {
+		from := Position{Offset: min(first.offset, h.replica.State().End), Epoch: messages.NoEpoch}
+		if r, err := h.reportFrom(from, isFull); err == nil {
 			r.Joined = true
 			r.Whole = true
 			return r, nil
 		}
 	}
+
 	end := h.replica.State().End
 	open := log.OpenTransactions()
 	if log.End() != end || len(open) > reportRunsMax {
 		return TransactionsReport{}, errDiscontinuous // an append has intervened, so the next request tries again
 	}
+
 	r := TransactionsReport{Report: cut.Report{Joined: true, End: end}, Whole: whole && !t.any()}
 	for _, txn := range open {
 		r.Runs = append(r.Runs, cut.Run{

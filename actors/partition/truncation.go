@@ -19,6 +19,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err := w.withDiskSlot(ctx, func() error { return w.sealAtLogEnd(ctx) }); err != nil {
 		return failureInput(work, "seal", err)
 	}
+
 	source := w.manager.config.Source
 	image := w.manager.image.Load()
 	t := image.Topic(w.tp.Topic)
@@ -28,6 +29,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if grant == nil {
 		grant = startGrant(t.Start.Principal, t.Start.Forced)
 	}
+
 	force := grant.hold == messages.HoldLocalRecords
 	mirrors, err := source.SourceMirrors(ctx, w.mirror)
 	if err == nil {
@@ -41,9 +43,11 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil && !errors.Is(err, fetch.ErrLoopUnknown) {
 		return failureInput(work, "describe the source's mirrors", err)
 	}
+
 	if t.Start.ByReversal() {
 		return w.replaceLog(ctx, work, *t.Start.Reversal, grant)
 	}
+
 	facts := StartFacts{Force: force, Unknown: LoopCheckFailure(err, force), KeepBelow: t.StartOffsets()}
 	facts.Own = t.Start.LastEpochs
 	facts.Source = mirrors.LastMirrorEpochs(w.mirror, image.ClusterID(), t.Name, len(t.Partitions))
@@ -54,6 +58,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 			facts.ReturnedFrom = &p.CopyFrom
 		}
 	}
+
 	plan, err := w.planTruncation(ctx, facts)
 	if err == nil && plan.dataRecords > 0 {
 		// Before removing data, verify that the source topic has the same topic id.
@@ -72,6 +77,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 		}
 		return fsm.Truncated{Work: work}
 	}
+
 	var truncation fetch.Truncation
 	if w.replica.State().End > plan.offset {
 		err = w.withDiskSlot(ctx, func() error {
@@ -82,6 +88,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 	if err != nil {
 		return failureInput(work, "truncate", err)
 	}
+
 	if facts.IsFailback(w.tp.Partition) {
 		w.noteFailback(mirrors.Stopped(w.mirror, image.ClusterID(), w.tp))
 	}

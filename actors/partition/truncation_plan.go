@@ -62,14 +62,13 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	log := w.replica.Log()
 	limit := w.replica.State().End
 	if limit == 0 {
-		return truncationPlan{why: messages.Removal{
-			Reason: messages.RemovalStopMarkers,
-			Detail: "the log is empty",
-		}}, nil
+		why := messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "the log is empty"}
+		return truncationPlan{why: why}, nil
 	}
 	if facts.Unknown != "" {
 		return truncationPlan{}, errors.New(facts.Unknown)
 	}
+
 	failback := facts.IsFailback(w.tp.Partition)
 	lastMirrorEpoch := facts.Source.At(w.tp.Partition)
 	if failback && lastMirrorEpoch != messages.NoEpoch {
@@ -81,10 +80,12 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if w.mayPrecedeReversal() {
 		limit = log.LogStart()
 	}
+
 	prefix, err := w.manager.config.Source.CommonPrefix(ctx, w.mirror, w.tp, w.newSink(nil), limit)
 	if err != nil {
 		return truncationPlan{}, err
 	}
+
 	plan := truncationPlan{offset: prefix.End}
 	own := facts.Own.At(w.tp.Partition)
 	if !prefix.Proven {
@@ -93,7 +94,9 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		// mirrored.
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
-	if plan.offset <= log.LogStart() || (failback && facts.Rewound && prefix.SourceStart < log.LogStart()) {
+
+	lacksRewoundRecords := failback && facts.Rewound && prefix.SourceStart < log.LogStart()
+	if plan.offset <= log.LogStart() || lacksRewoundRecords {
 		// The truncation removes every local record, so plan.offset is where fetching restarts.
 		// Restart no later than the source's log start offset. Otherwise the copy would lack source
 		// records that local retention has already deleted.
@@ -102,9 +105,11 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 	if start := facts.KeepBelow.At(w.tp.Partition); start <= prefix.SourceEnd {
 		plan.offset = max(plan.offset, min(start, w.replica.State().End))
 	}
+
 	if plan.logTail, err = scanTail(w.replica, plan.offset, own); err != nil {
 		return plan, err
 	}
+
 	lacks := fmt.Sprintf("the source lacks %s from offset %d",
 		plural.Count(plan.dataRecords, "record"), max(plan.offset, log.LogStart()))
 	plan.why = messages.Removal{Reason: messages.RemovalLocalRecords}
@@ -156,7 +161,8 @@ func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, er
 	mirroredCommit := false
 	log := replica.Log()
 	committers := map[int64]bool{} // the producers with a COMMIT marker that was not mirrored
-	for at, end := max(offset, log.LogStart()), log.End(); at < end; {
+	end := log.End()
+	for at := max(offset, log.LogStart()); at < end; {
 		next, err := visitHeaders(log, at, end, scanChunkBytes, func(h batch.Header, control []byte) error {
 			tail.records += int64(h.Records)
 			tail.bytes += int64(h.Size())
@@ -181,14 +187,17 @@ func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, er
 		}
 		at = next
 	}
+
 	tail.onlyStopMarkers = tail.dataRecords == 0 && !mirroredCommit
 	if !tail.onlyStopMarkers || len(committers) == 0 || offset <= log.LogStart() {
 		return tail, nil
 	}
+
 	open, err := log.OpenTransactionsAt(offset)
 	if err != nil {
 		return tail, fmt.Errorf("find the open transactions at offset %d: %w", offset, err)
 	}
+
 	mirroredEnd := epochEndOffset(log, lastMirrorEpoch)
 	tail.onlyStopMarkers = !slices.ContainsFunc(open, func(t persistence.OpenTransaction) bool {
 		return committers[t.ProducerID] && t.FirstOffset >= mirroredEnd
@@ -212,6 +221,7 @@ func visitHeaders(
 	if chunk.Len == 0 {
 		return offset, nil
 	}
+
 	var source io.ReaderAt = bytes.NewReader(chunk.Bytes)
 	if chunk.File != nil {
 		source = io.NewSectionReader(chunk.File, chunk.Pos, int64(chunk.Len))
@@ -242,21 +252,26 @@ func (m *Manager) PlanStart(ctx context.Context, mirror string, facts StartFacts
 	if err != nil {
 		return err
 	}
-	row.LogEnd, row.LastMirrorEpoch = replica.State().End, facts.Source.At(tp.Partition)
+
+	row.LogEnd = replica.State().End
+	row.LastMirrorEpoch = facts.Source.At(tp.Partition)
 	w := worker{manager: m, replica: replica, tp: tp, mirror: mirror}
 	if h := m.Get(tp); h != nil {
 		w.lag = h.lag
 	}
+
 	plan, err := w.planTruncation(ctx, facts)
 	if err != nil {
 		return err
 	}
+
 	offset, why, refusal := w.newSink(startGrant("", facts.Force)).decideTruncation(plan.offset, plan.why)
 	if offset != plan.offset {
 		if plan.logTail, err = scanTail(replica, offset, facts.Own.At(tp.Partition)); err != nil {
 			return err
 		}
 	}
+
 	row.TruncateTo = offset
 	row.Records = plan.records
 	row.Bytes = plan.bytes

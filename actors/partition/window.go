@@ -54,7 +54,8 @@ func (m *Manager) TargetStart(tp messages.TopicPartition, state persistence.Repl
 	if h == nil || t == nil {
 		return state.LogStart
 	}
-	if hasOwnWrites := t.Returning != "" || (!t.IsMirrored() && t.Move.IsZero()); hasOwnWrites {
+	hasOwnWrites := t.Returning != "" || (!t.IsMirrored() && t.Move.IsZero())
+	if hasOwnWrites {
 		return state.LogStart
 	}
 	return max(dueStart(h.replica, h.lag, state), min(h.lag.GapEnd(), state.End))
@@ -84,17 +85,22 @@ func (m *Manager) ReleaseWindow(ctx context.Context, mirror string) {
 		return 0
 	}
 	m.Range(func(h *Handle) bool {
-		if start := h.replica.State().LogStart; h.Mirror == mirror && until(h) > start &&
-			h.replica.WindowFrom() > start && h.Status().Hold == "" {
+		if h.Mirror != mirror {
+			return true
+		}
+		start := h.replica.State().LogStart
+		hasUnneededRecords := until(h) > start && h.replica.WindowFrom() > start
+		if hasUnneededRecords && h.Status().Hold == "" {
 			due = append(due, h)
 		}
 		return true
 	})
+
 	parallel.For(len(due), releasesAtOnce, func(i int) {
 		h := due[i]
 		why := messages.Removal{Reason: messages.RemovalSourceDeleted}
-		if err := h.replica.FollowLogStart(ctx, min(until(h), h.replica.WindowFrom()), why); err != nil &&
-			ctx.Err() == nil {
+		err := h.replica.FollowLogStart(ctx, min(until(h), h.replica.WindowFrom()), why)
+		if err != nil && ctx.Err() == nil {
 			m.config.Log.Debug("cannot remove the records that have left the rewind window; retrying",
 				zap.Stringer("partition", h.TopicPartition), zap.Error(err))
 		}
@@ -122,14 +128,17 @@ func (w worker) findEarly(offset, sourceEnd int64) (none rewind.Early) {
 	state := w.replica.State()
 	t := w.manager.image.Load().Topic(w.tp.Topic)
 	from := max(dueStart(w.replica, w.lag, state), w.rewinds.firstStart.Load())
-	// An empty log does not tell how old the records were.
-	if offset <= from || state.LogStart == state.End || t == nil || t.Configs[config.MirrorConfigsPending] == "true" {
+	isEmpty := state.LogStart == state.End // such a log does not tell how old the records were
+	knowsRetention := t != nil && t.Configs[config.MirrorConfigsPending] != "true"
+	if offset <= from || isEmpty || !knowsRetention {
 		return none
 	}
+
 	first, cause := w.replica.FirstUnexpired(offset, sourceEnd)
 	if first >= offset {
 		return none
 	}
+
 	return rewind.Early{
 		At:      w.manager.config.Clock.Now().UnixMilli(),
 		Before:  cause.UnixMilli(),
@@ -160,6 +169,7 @@ func (w worker) noteEarly(e rewind.Early) {
 	if e.Offsets <= 0 {
 		return
 	}
+
 	watch := w.rewinds
 	watch.mu.Lock()
 	defer watch.mu.Unlock()
@@ -199,33 +209,37 @@ func (s *replicaSink) skipGap(ctx context.Context, offset int64) (bool, error) {
 	if state.LogStart == state.End || (follows && s.replica.WindowFrom() >= offset) {
 		return false, nil
 	}
+
 	// The source's first batch can begin below its log start, and so within the gap that was just skipped.
 	if last := s.lag.Snapshot().Progress.Gap; last.To == state.End && last.From <= offset && offset < last.To {
-		if _, err := s.replica.Truncate(ctx, last.From, messages.Removal{
-			Reason: messages.RemovalStopMarkers,
-			Detail: "a gap is shorter than it seemed",
-		}); err != nil {
+		why := messages.Removal{Reason: messages.RemovalStopMarkers, Detail: "a gap is shorter than it seemed"}
+		if _, err := s.replica.Truncate(ctx, last.From, why); err != nil {
 			return false, err
 		}
 		s.noteTruncation()
 		state = s.replica.State()
 		s.generation.Store(state.Generation)
 	}
+
 	log := s.replica.Log()
 	gap := messages.OffsetJump{From: state.End, To: offset}
 	now := s.manager.config.Clock.Now()
 	open := log.OpenTransactions()
-	if gap.Size() < 0 || gap.Size() > math.MaxInt32 ||
-		(int64(len(open)) > min(gap.Size(), abortMarkersMax) && !follows && gap.Size() > 0) {
+	fitsAbortMarkers := int64(len(open)) <= min(gap.Size(), abortMarkersMax)
+	switch {
+	case gap.Size() == 0:
+		return true, nil
+	case gap.Size() < 0, gap.Size() > math.MaxInt32: // no batch can span it
+		return false, nil
+	case !fitsAbortMarkers && !follows:
 		return false, nil
 	}
-	if gap.Size() == 0 {
-		return true, nil
-	}
-	if _, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), gap.From,
-		gapMarkers(log, open, gap, now)); err != nil {
+
+	markers := gapMarkers(log, open, gap, now)
+	if _, err := s.replica.AppendMirrorAt(ctx, s.generation.Load(), gap.From, markers); err != nil {
 		return false, err
 	}
+
 	s.lag.Update(now, func(p *messages.Progress) {
 		p.Gap = gap
 		if follows {
@@ -243,11 +257,12 @@ func gapMarkers(
 	if int64(len(open)) > min(gap.Size(), abortMarkersMax) {
 		open = nil
 	}
+
 	for _, txn := range open {
 		marker := batch.AbortMarker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), now.UnixMilli())
 		batch.SetOffsetAndEpoch(marker, next, epoch)
 		markers = append(markers, marker...)
-		next = next + 1
+		next++
 	}
 	if next < gap.To {
 		markers = append(markers, batch.GapEnd(next, gap.To, epoch, now.UnixMilli())...)

@@ -65,6 +65,7 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
+
 	var handles []*Handle
 	m.Range(func(h *Handle) bool {
 		if slices.Contains(q.Mirrors, h.Mirror) {
@@ -79,6 +80,7 @@ func (m *Manager) Witnesses(ctx context.Context, q WitnessRequest) (reports []Wi
 		sizeMax:        historySizeMax / max(1, len(handles)),
 		isLate:         func() bool { return m.config.Clock.Now().After(deadline) },
 	}
+
 	for _, h := range handles {
 		t := image.Topic(h.TopicPartition.Topic)
 		switch {
@@ -102,8 +104,8 @@ func (h *Handle) witnessWhileMirroring(p txns.Producer) WitnessReport {
 		TopicPartition: h.TopicPartition,
 		Witness:        cut.Witness{CoveredAt: h.lag.Snapshot().Progress.CoveredAt},
 	}
-	if e, ok := h.replica.Log().Producer(p.ID); ok && e.ProducerEpoch == p.Epoch &&
-		e.TxnFirstOffset != messages.NoOffset {
+	e, ok := h.replica.Log().Producer(p.ID)
+	if ok && e.ProducerEpoch == p.Epoch && e.TxnFirstOffset != messages.NoOffset {
 		r.Runs = 1
 	}
 	return r
@@ -120,8 +122,11 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 	p := h.lag.Snapshot().Progress
 	log := h.replica.Log()
 	r := WitnessReport{TopicPartition: h.TopicPartition, Witness: cut.Witness{
-		Stopped: true, Transactional: p.PointAt != 0, AtPoint: p.PointAt > 0, CoveredAt: p.CoveredAt,
-		Complete: t.Stop.Lossless || (t.Stop.At > 0 && p.PointAt >= t.Stop.At),
+		Stopped:       true,
+		Transactional: p.PointAt != 0,
+		AtPoint:       p.PointAt > 0,
+		CoveredAt:     p.CoveredAt,
+		Complete:      t.Stop.Lossless || (t.Stop.At > 0 && p.PointAt >= t.Stop.At),
 	}}
 	if h.history == nil || h.history.stoppedAt != t.Stop.At {
 		fresh := &history{stoppedAt: t.Stop.At, from: min(p.End, log.End()), step: stepBatches}
@@ -130,9 +135,11 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 		}
 		h.history = fresh
 	}
+
 	for {
-		r.Unread = !h.history.ended && h.history.from > log.LogStart() && h.history.batches < searchBatchesMax &&
-			h.history.Size() < s.sizeMax
+		hasEarlierBatches := !h.history.ended && h.history.from > log.LogStart()
+		isWithinLimits := h.history.batches < searchBatchesMax && h.history.Size() < s.sizeMax
+		r.Unread = hasEarlierBatches && isWithinLimits
 		if !r.Unread || h.history.batches >= s.Depth {
 			break
 		}
@@ -143,7 +150,9 @@ func (s search) witness(h *Handle, t *metadata.Topic) (WitnessReport, error) {
 			return r, err
 		}
 	}
-	r.Trace, r.Transactional = h.history.Of(s.Producer), r.Transactional || h.history.Size() > 0
+
+	r.Trace = h.history.Of(s.Producer)
+	r.Transactional = r.Transactional || h.history.Size() > 0
 	return r, nil
 }
 
@@ -170,7 +179,7 @@ func (h *history) readStep(log persistence.Log) error {
 	batches := 0
 	err := visitRange(log, from, h.from, func(header batch.Header, control []byte) error {
 		from = min(from, header.BaseOffset)
-		batches = batches + 1
+		batches++
 		if e, ok := cut.EntryOf(header, control); ok {
 			entries = append(entries, e)
 		} else if isPIDReset(header, control) {
@@ -182,11 +191,12 @@ func (h *history) readStep(log persistence.Log) error {
 	if err != nil {
 		return err
 	}
+
 	for _, e := range slices.Backward(entries) {
 		h.Prepend(e)
 	}
 	h.from = from
-	h.batches = h.batches + max(1, batches)
+	h.batches += max(1, batches)
 	if batches < stepBatches {
 		h.step = min(2*h.step, stepOffsetsMax)
 	} else {
