@@ -32,22 +32,27 @@ type accessReader struct {
 
 // read returns the views, except for their field Transactional. topics lists the mirror's topics, sorted.
 func (r accessReader) read(ctx context.Context, topics []string) (v feed.AccessViews, err error) {
-	v.Source, v.Privileged = copiedGrants(r.node.Store.Image(), r.target.Mirror), privilegedUsers(r.conn.Settings)
+	v.Source = copiedGrants(r.node.Store.Image(), r.target.Mirror)
+	v.Privileged = privilegedUsers(r.conn.Settings)
 	v.Mirrors, v.Guests = r.ownUsers()
 	if r.source != nil {
 		v.Source = *r.source
 	}
+
 	v.There.ACLs, err = guest.ReadACLs(ctx, r.conn.Cluster)
-	if v.NoAuthorizer = errors.Is(err, fetch.ErrSecurityDisabled); err != nil && !v.NoAuthorizer {
+	v.NoAuthorizer = errors.Is(err, fetch.ErrSecurityDisabled)
+	if err != nil && !v.NoAuthorizer {
 		return v, err
 	}
 	if len(v.Source.ACLs)+len(v.Source.Settings)+len(r.target.Copies) == 0 {
 		return v, nil
 	}
+
 	quotas, err := r.conn.Cluster.Quotas(ctx)
 	if err != nil {
 		return v, err
 	}
+
 	v.There.Settings = fetch.Settings{}
 	maps.Copy(v.There.Settings, quotas)
 	maps.Copy(v.There.Settings, r.view.GroupConfigs)
@@ -66,8 +71,10 @@ func (r accessReader) ownUsers() (mirrors, guests []string) {
 	// Connecting to the target has already decrypted both sets of configs, so this does not fail.
 	configs, _ := metadata.OpenConfigs(r.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	stored, _ := metadata.OpenTargetSettings(r.node.Secrets, m)
-	return loginNames(configs, kraft.Kept(stored, kraft.KeptSource)), loginNames(r.conn.Settings.Brokers, stored,
-		kraft.Kept(stored, kraft.KeptTarget))
+
+	mirrors = loginNames(configs, kraft.Kept(stored, kraft.KeptSource))
+	guests = loginNames(r.conn.Settings.Brokers, stored, kraft.Kept(stored, kraft.KeptTarget))
+	return mirrors, guests
 }
 
 // ownGroups returns the target's own groups that a grant of the source would cover. A group is the target's own if it
@@ -79,22 +86,24 @@ func (r accessReader) ownGroups(ctx context.Context, v feed.AccessViews, topics 
 	if len(grants) == 0 {
 		return nil, nil
 	}
+
 	listed, err := r.conn.Cluster.Groups(ctx)
 	fed := map[string]bool{}
 	for _, g := range v.Groups {
 		fed[g.Name] = true
 	}
+
 	var others []kraft.Group
 	for _, g := range listed {
 		if !fed[g.Name] && slices.ContainsFunc(grants, func(a messages.ACL) bool { return a.Covers(g.Name) }) {
 			others = append(others, kraft.Group{Name: g.Name, Share: g.Type == groups.TypeShare})
 		}
 	}
+
 	offsets := r.conn.Cluster.OffsetsOf(ctx, others)
+	isInOtherTopic := func(o kraft.GroupOffset) bool { return !slices.Contains(topics, o.Topic) }
 	for _, g := range others {
-		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, func(o kraft.GroupOffset) bool {
-			return !slices.Contains(topics, o.Topic)
-		}) {
+		if found, read := offsets[g.Name]; !read || slices.ContainsFunc(found, isInOtherTopic) {
 			own = append(own, g.Name)
 		}
 	}
@@ -110,6 +119,7 @@ func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
 			g.ACLs = append(g.ACLs, a.ACL)
 		}
 	}
+
 	for _, s := range image.SettingsOf(mirror) {
 		switch s.Kind { //nolint:exhaustive // Kafka cannot import credentials
 		case messages.SettingGroupConfig:
@@ -155,11 +165,14 @@ func summarizeACLs(v feed.AccessViews, copies map[messages.TargetCopy]messages.C
 			granted[pattern] = true
 		}
 	}
+
 	slices.SortFunc(denials, messages.ACL.Compare)
 	return &protection.Standby{
-		Privileged: v.Privileged, Denials: denials,
-		Authorizes: !v.NoAuthorizer, Granted: slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare),
-		Guarded: slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
+		Privileged: v.Privileged,
+		Denials:    denials,
+		Authorizes: !v.NoAuthorizer,
+		Granted:    slices.SortedFunc(maps.Keys(granted), messages.ACL.Compare),
+		Guarded:    slices.SortedFunc(maps.Keys(guarded), messages.ACL.Compare),
 	}
 }
 
@@ -169,6 +182,7 @@ func (o *observations) updateStandby() {
 	if o.acls == nil || o.policy == nil {
 		return
 	}
+
 	next := *o.acls
 	next.Configs = map[string]string{}
 	next.MayAllowEveryone = o.policy.MayAllowEveryone

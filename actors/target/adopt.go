@@ -28,6 +28,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if err != nil {
 		return err
 	}
+
 	var hosts []kraft.Replica
 	for _, p := range a.Partitions {
 		hosts = append(hosts, p.Host)
@@ -39,6 +40,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if a.KeepsOffsets {
 		return nil
 	}
+
 	invariant.Reached("target.saveTails.after")
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
@@ -46,12 +48,12 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	if err != nil {
 		return fmt.Errorf("read the target's groups: %w", err)
 	}
+
 	commit := &feed.Commit{Groups: a.Lowered(local, theirs)}
 	r.commit(ctx, commit)
 	// The guest's user need not have READ on the groups that only the target has.
-	return cmp.Or(slices.DeleteFunc(commit.Errs, func(err error) bool {
-		return errors.Is(err, kraft.ErrGroupDenied)
-	})...)
+	isDenied := func(err error) bool { return errors.Is(err, kraft.ErrGroupDenied) }
+	return cmp.Or(slices.DeleteFunc(commit.Errs, isDenied)...)
 }
 
 func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kraft.Range, groups []kraft.Group) error {
@@ -64,14 +66,25 @@ func (r *run) adoptPartition(ctx context.Context, a *feed.Adoption, offsets kraf
 	if err != nil || a.SaveFrom == a.End || host.HasOnlyStop(a.SaveFrom) {
 		return err
 	}
+
 	r.log.Info("quarantining the records that only the target has", zap.String(messages.FieldTopic, a.Host.Topic),
 		zap.Int32(messages.FieldPartition, a.Host.Partition),
 		zap.Int64("from", a.SaveFrom), zap.Int64("to", a.End))
 	return r.node.SaveTail(ctx, guest.Tail{
-		Client: r.conn.Settings.Brokers, Host: a.Host, From: a.SaveFrom, To: a.End, LocalStart: a.Log.Start,
-		LocalEnd: a.Log.End, CompactedEpochs: a.Stored.EarlierEpochs,
-		HostStart: a.Start, CopiedFrom: a.CopiedFrom(), DivergedAt: a.CopiedEnd(),
-		Mirror: r.first.Mirror, ID: r.first.ID, Principal: r.first.Principal, Cluster: r.first.ClusterID,
+		Client:          r.conn.Settings.Brokers,
+		Host:            a.Host,
+		From:            a.SaveFrom,
+		To:              a.End,
+		LocalStart:      a.Log.Start,
+		LocalEnd:        a.Log.End,
+		CompactedEpochs: a.Stored.EarlierEpochs,
+		HostStart:       a.Start,
+		CopiedFrom:      a.CopiedFrom(),
+		DivergedAt:      a.CopiedEnd(),
+		Mirror:          r.first.Mirror,
+		ID:              r.first.ID,
+		Principal:       r.first.Principal,
+		Cluster:         r.first.ClusterID,
 		Detail: fmt.Sprintf("cluster %s had these records and this cluster did not, when it began to copy the "+
 			"topic from here", r.first.ClusterID),
 	})
@@ -92,6 +105,7 @@ func (s *Service) describeSyncs(_ context.Context, mirror string) (feed.Syncs, e
 	if report == nil || report.PointsUnknown {
 		return syncs, messages.ErrNotCoordinator
 	}
+
 	for _, point := range report.Points {
 		syncs.Sets = append(syncs.Sets, point.Topics)
 	}

@@ -29,6 +29,7 @@ func (r *run) compare(ctx context.Context, a *feed.Compare) {
 	}
 	bounded, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
 	defer cancel()
+
 	ranges := r.conn.Cluster.Readable(bounded, hosts)
 	r.compareInTurn(ctx, len(a.Partitions), func(ctx context.Context, n int) {
 		c := a.Partitions[n]
@@ -90,16 +91,18 @@ func (c *probeCache) read(offset int64, maxBytes int32) ([]byte, error) {
 	if maxBytes > 1 {
 		return c.fetch(offset, maxBytes)
 	}
+
 	for _, p := range c.probes {
 		if p.from <= offset && offset <= p.to {
 			return slices.Clone(p.batch), nil
 		}
 	}
+
 	read, err := c.fetch(offset, maxBytes)
 	if h, first, _, invalid := batch.Next(read); err == nil && invalid == nil {
 		kept := c.probes[max(0, len(c.probes)+1-probesKept):]
-		c.probes = slices.Concat(kept,
-			[]probe{{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}})
+		latest := probe{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}
+		c.probes = slices.Concat(kept, []probe{latest})
 	}
 	return read, err
 }

@@ -20,6 +20,7 @@ func (ts *Targets) ConfigsAfterFailover(
 	case standby == nil:
 		return nil
 	}
+
 	target := image.Target(mirror)
 	defaults := config.TopicValues(nil, standby.Configs)
 	return func(t *metadata.Topic) config.Values {

@@ -30,8 +30,10 @@ func isPattern(name string) bool { return strings.ContainsAny(name, "*?[") }
 func checkDecisions(decisions messages.Decisions) error {
 	patterns := 0
 	for name, side := range decisions {
-		if _, err := path.Match(name, ""); err != nil || len(name) > 512 ||
-			(side != messages.KeepKagami && side != messages.KeepTarget) {
+		_, err := path.Match(name, "")
+		isValidName := err == nil && len(name) <= 512
+		isValidSide := side == messages.KeepKagami || side == messages.KeepTarget
+		if !isValidName || !isValidSide {
 			return fmt.Errorf("%w: %.100q is not the name of a difference or a pattern such as */retention.ms",
 				messages.ErrInvalidRequest, name)
 		}
@@ -39,6 +41,7 @@ func checkDecisions(decisions messages.Decisions) error {
 			patterns++
 		}
 	}
+
 	if patterns > patternsMax {
 		return fmt.Errorf("%w: the decisions have more than %d patterns", messages.ErrInvalidRequest, patternsMax)
 	}
@@ -68,6 +71,7 @@ func (dec decider) decide(d messages.Difference, usual, byName messages.Side) (k
 	if d.Harm == "" {
 		return usual
 	}
+
 	for _, pattern := range dec.patterns {
 		side := dec.decisions[pattern]
 		switch matches, _ := path.Match(pattern, d.Name); { // checkDecisions has checked the pattern
@@ -115,6 +119,7 @@ func (r *run) compareClusters(ctx context.Context, further messages.Decisions) (
 	if err != nil {
 		return c, err
 	}
+
 	var names []string
 	for _, adopted := range t.Adopted {
 		names = append(names, adopted.Name)
@@ -123,6 +128,7 @@ func (r *run) compareClusters(ctx context.Context, further messages.Decisions) (
 	if err != nil {
 		return c, err
 	}
+
 	for _, adopted := range t.Adopted {
 		local := r.node.Store.Image().Topic(adopted.Name)
 		if err := configs[adopted.Name].Err; err != nil || local == nil {
@@ -133,6 +139,7 @@ func (r *run) compareClusters(ctx context.Context, further messages.Decisions) (
 		c.decided[adopted.Name] = adopted.Decided
 		c.undecided = append(c.undecided, undecided(differences)...)
 	}
+
 	if r.node.HasAuthorizer() {
 		theirs, err := guest.ReadACLs(ctx, r.conn.Cluster)
 		if err == nil {
@@ -143,6 +150,7 @@ func (r *run) compareClusters(ctx context.Context, further messages.Decisions) (
 			return c, err
 		}
 	}
+
 	c.findings = append(c.findings, r.compareReturningUsers(ctx)...)
 	r.observe(func(o *observations) {
 		if len(further) == 0 && !c.began.Before(o.compared.began) {

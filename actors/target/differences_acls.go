@@ -53,6 +53,7 @@ func (c aclChanges) describeLockouts() []protection.Finding {
 	if len(c.lockouts) == 0 {
 		return nil
 	}
+
 	var named []string
 	for _, a := range c.lockouts {
 		named = append(named, aclName(a)+" ("+a.String()+")")
@@ -60,7 +61,9 @@ func (c aclChanges) describeLockouts() []protection.Finding {
 	const text = "the target has DENY ACLs that would refuse applications after the switchover; " +
 		"delete them there, or name them in --keep-kagami"
 	return []protection.Finding{{
-		Kind: protection.KindACLStandbyDenies, Risk: true, Text: text + ": " + messages.ShortList(named),
+		Kind:        protection.KindACLStandbyDenies,
+		Risk:        true,
+		Text:        text + ": " + messages.ShortList(named),
 		GenericText: text,
 	}}
 }
@@ -70,9 +73,13 @@ func compareACLs(image *metadata.Image, t *metadata.Target, theirs []messages.AC
 	isSource := t.IsSource(m)
 	rules, err := config.CompileACLRules(config.MirrorValues(m.Configs).List(config.MirrorACLInclude))
 	return aclComparison{
-		Return: *t.Return, mirror: t.Mirror, topics: t.Topics,
-		ours: image.ACLs(), theirs: theirs, mayAllowEveryone: policy.MayAllowEveryone,
-		mirrored: func(a messages.ACL) bool { return isSource && (err != nil || rules.Match(a)) },
+		Return:           *t.Return,
+		mirror:           t.Mirror,
+		topics:           t.Topics,
+		ours:             image.ACLs(),
+		theirs:           theirs,
+		mayAllowEveryone: policy.MayAllowEveryone,
+		mirrored:         func(a messages.ACL) bool { return isSource && (err != nil || rules.Match(a)) },
 	}.compare()
 }
 
@@ -94,6 +101,7 @@ func (c aclComparison) compare() (out aclChanges) {
 	for _, a := range c.ours {
 		here[a.ACL] = true
 	}
+
 	guarded := resourceSet{} // by the ACLs that stay on the target
 	for _, a := range slices.SortedFunc(slices.Values(c.theirs), messages.ACL.Compare) {
 		there[a] = true
@@ -117,13 +125,13 @@ func (c aclComparison) compare() (out aclChanges) {
 		}
 		guarded.add(a)
 	}
+
 	usual := messages.KeepTarget
 	if c.CopyACLs {
 		usual = messages.KeepKagami
 	}
-	for _, a := range slices.SortedFunc(slices.Values(c.ours), func(a, b metadata.StoredACL) int {
-		return a.Compare(b.ACL)
-	}) {
+	byACL := func(a, b metadata.StoredACL) int { return a.Compare(b.ACL) }
+	for _, a := range slices.SortedFunc(slices.Values(c.ours), byACL) {
 		if there[a.ACL] || a.Type == messages.ACLClusterMirror { // Kafka lacks that resource type
 			continue
 		}
@@ -136,6 +144,7 @@ func (c aclComparison) compare() (out aclChanges) {
 			out.create = append(out.create, a.ACL)
 		}
 	}
+
 	// No intermediate state may allow more than the result. The cluster's ACLs come last, because they may
 	// end the user's permission to create ACLs.
 	rank := func(a messages.ACL) int {
@@ -181,16 +190,19 @@ func (c aclComparison) harmOfTheirs(a messages.ACL) (harm string) {
 func (c aclComparison) harmOfOurs(a metadata.StoredACL, guarded resourceSet) (harm string, byName messages.Side) {
 	allowsAll := a.Principal == "User:*" && a.Host == messages.ACLWildcard && a.Operation == messages.ACLAll
 	copied := len(a.Mirrors) > 0
+	// With allow.everyone.if.no.acl.found, the first ACL of a resource closes it to everyone else.
+	closesResource := c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL)
+
 	switch {
 	case a.Permission == messages.ACLDeny:
 		return "copying it takes access away on the target, and leaving it out allows what Kagami denies",
 			messages.KeepKagami
 	case !c.CopyACLs && (copied || !c.servesApplications(a.ACL)):
 		return "", ""
-	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL) && a.Type == messages.ACLCluster:
+	case closesResource && a.Type == messages.ACLCluster:
 		return "as the first ACL of the cluster, it can lock out the target's own brokers " +
 			"(allow.everyone.if.no.acl.found)", messages.KeepKagami
-	case c.mayAllowEveryone && !allowsAll && !guarded.covers(a.ACL):
+	case closesResource:
 		return "as the first ACL of a resource, it can lock everyone else out (allow.everyone.if.no.acl.found)",
 			messages.KeepKagami
 	case !c.CopyACLs:
@@ -235,6 +247,7 @@ func (s resourceSet) covers(a messages.ACL) bool {
 	if a.Pattern == messages.ACLLiteral && a.Name == messages.ACLWildcard {
 		return false
 	}
+
 	for n := range len(a.Name) {
 		if has(messages.ACLPrefixed, a.Name[:n+1]) {
 			return true
@@ -250,6 +263,7 @@ func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
 	if !r.node.HasAuthorizer() || (!t.Return.CopyACLs && len(t.Return.Decisions) == 0) {
 		return nil, nil
 	}
+
 	const denied = "the target's ACLs may be incomplete, because it no longer lets the return's user change them"
 	theirs, err := guest.ReadACLs(ctx, r.conn.Cluster)
 	switch {
@@ -260,6 +274,7 @@ func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
 	case err != nil:
 		return nil, err
 	}
+
 	policy, _ := r.readPolicy(ctx) // settings that cannot be read count as the unsafe case
 	changes := compareACLs(r.node.Store.Image(), t, theirs, policy)
 	if open := undecided(changes.differences); len(open) > 0 {
@@ -267,6 +282,7 @@ func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
 			fmt.Sprintf("%s changed while the return finished, and the target's side was kept, for example of: %s",
 				plural.Count(len(open), "ACL"), open[0].ACL))
 	}
+
 	err = r.changeAccess(ctx, &feed.ChangeAccess{Create: changes.create, Delete: changes.delete})
 	if errors.Is(err, kraft.ErrDenied) {
 		return append(notes, denied), nil

@@ -16,7 +16,8 @@ import (
 // withoutLock returns the configs that an adopted topic has on the target without the changes of its lock.
 func withoutLock(now fetch.TopicConfigs, t messages.AdoptedTopic, policy guest.Policy) fetch.TopicConfigs {
 	out := fetch.TopicConfigs{
-		Overrides: maps.Collect(maps.All(now.Overrides)), Defaults: maps.Collect(maps.All(now.Defaults)),
+		Overrides: maps.Collect(maps.All(now.Overrides)),
+		Defaults:  maps.Collect(maps.All(now.Defaults)),
 	}
 	for key := range t.Lock() {
 		out.Defaults[key] = policy.Defaults.String(key)
@@ -56,7 +57,8 @@ func compareConfigs(
 		}
 		// The target's own value may be the mistake that a rewind has undone.
 		usual := messages.KeepTarget
-		if t.Rewound && !config.NeverCopied(key) && (set || overrides[key] != "") {
+		isOverridden := set || overrides[key] != ""
+		if t.Rewound && !config.NeverCopied(key) && isOverridden {
 			usual = messages.KeepKagami
 		}
 		d.Keep = dec.decide(d, usual, "")

@@ -116,20 +116,23 @@ func (r *run) storeLineages(ctx context.Context, a *feed.StoreLineages) {
 		// The node that reads the partition may change only if the new node's log cleaner has not removed a tombstone
 		// that the rest of the copy needs.
 		local, err := r.node.Replicas.Get(p.TopicPartition())
-		if p.From == messages.NoOffset || (err == nil && local.InSync() && local.Log().PurgedTo() <= p.From) {
+		startsAgain := p.From == messages.NoOffset
+		hasTombstones := func() bool { return err == nil && local.InSync() && local.Log().PurgedTo() <= p.From }
+		if startsAgain || hasTombstones() {
 			p.Reader = r.node.ReaderOf(p.TopicPartition())
 		}
 		partitions = append(partitions, p.TargetPartition)
 	}
-	inRequests(&a.Outcome, partitions, func(p messages.TargetPartition) string { return p.Topic },
-		func(part []messages.TargetPartition) []error {
-			out := r.job.Store(ctx, messages.ChangeTarget{Partitions: part})
-			errs := slices.Repeat([]error{out.Err}, len(part))
-			for i, item := range out.Items {
-				errs[i] = cmp.Or(out.Err, item.Err)
-			}
-			return errs
-		})
+
+	topicOf := func(p messages.TargetPartition) string { return p.Topic }
+	inRequests(&a.Outcome, partitions, topicOf, func(part []messages.TargetPartition) []error {
+		out := r.job.Store(ctx, messages.ChangeTarget{Partitions: part})
+		errs := slices.Repeat([]error{out.Err}, len(part))
+		for i, item := range out.Items {
+			errs[i] = cmp.Or(out.Err, item.Err)
+		}
+		return errs
+	})
 }
 
 // inRequests sends items in as many requests as they need, and records their errors.
@@ -163,14 +166,14 @@ func (r *run) place(ctx context.Context, a *feed.Place) (err error) {
 
 func (r *run) steer(ctx context.Context, a *feed.Steer) {
 	r.reassign(ctx, &a.Outcome, a.Reassign)
-	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic },
-		func(part []messages.TopicPartition) []error {
-			return r.conn.Controller.ElectPreferred(ctx, part)
-		})
-	inRequests(&a.Outcome, a.ISR, func(c kraft.ISRChange) string { return c.Current.Topic },
-		func(part []kraft.ISRChange) []error {
-			return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
-		})
+
+	elect := func(part []messages.TopicPartition) []error { return r.conn.Controller.ElectPreferred(ctx, part) }
+	inRequests(&a.Outcome, a.Elect, func(tp messages.TopicPartition) string { return tp.Topic }, elect)
+
+	alter := func(part []kraft.ISRChange) []error {
+		return r.conn.Controller.AlterISR(ctx, r.broker.State().Registration, part)
+	}
+	inRequests(&a.Outcome, a.ISR, func(c kraft.ISRChange) string { return c.Current.Topic }, alter)
 }
 
 // localReader returns a reader for the headers of single local batches. It may read from any node's replica.
@@ -196,12 +199,14 @@ func (r *run) verify(ctx context.Context, a *feed.Verify) error {
 	if r.throttle.Delay(r.stored().Throttle(), r.node.Clock.Now()) > 0 {
 		return nil
 	}
+
 	timeout := guest.StatusTimeout
 	if a.Patient {
 		timeout = guest.PlanTimeout
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 	defer cancel()
+
 	theirs, err := r.conn.Cluster.Read(ctx, a.Host, a.From, feed.VerifyBytes)
 	if errors.Is(err, kraft.ErrOutOfRange) { // the target has its own retention
 		a.Next, err = r.conn.Cluster.LogStart(ctx, a.Host)
@@ -210,6 +215,7 @@ func (r *run) verify(ctx context.Context, a *feed.Verify) error {
 	if err != nil {
 		return err
 	}
+
 	r.throttle.Charge(len(theirs), r.node.Clock.Now())
 	ours, err := readCopy(ctx, r.node, a.Stored, guest.ReadRequest{
 		Offset:     a.From,

@@ -49,6 +49,7 @@ func (s *Service) localHostStarts(ctx context.Context, mirror string) (map[strin
 	if err != nil {
 		return nil, err
 	}
+
 	stored := r.stored()
 	r.mu.Lock()
 	rows := r.feed.Progress(r.first.Guest.BrokerID)
@@ -63,6 +64,7 @@ func (s *Service) localHostStarts(ctx context.Context, mirror string) (map[strin
 			replicas[host] = append(replicas[host], kraft.Replica{TopicPartition: tp, Broker: host})
 		}
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, actionTimeout/2, messages.ErrTimedOut)
 	defer cancel()
 	hosts := slices.Collect(maps.Keys(replicas))
@@ -91,7 +93,8 @@ func latestStarts(
 			start, heard := startsOn(host)[messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}]
 			heardAll = heardAll && heard && start >= 0
 			// Above the high watermark, a host may still have a log that it is about to replace.
-			if start = min(start, row.Copied); start > topic.Latest[row.Partition].Offset {
+			start = min(start, row.Copied)
+			if start > topic.Latest[row.Partition].Offset {
 				topic.Latest[row.Partition] = HostStart{Broker: host, Offset: start}
 			}
 		}

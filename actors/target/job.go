@@ -90,6 +90,7 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 		j.topics = map[*metadata.Topic]feed.LocalTopic{}
 		j.policy = seen.policy
 	}
+
 	out := make([]feed.LocalTopic, len(topics))
 	for i, t := range topics {
 		local, known := j.topics[t]
@@ -107,6 +108,7 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 		_, local.Quarantined = image.Quarantined(t.Key(0))
 		out[i] = local
 	}
+
 	if j.policy == nil {
 		return out, errors.Join(errors.New("the target's defaults have not been read yet"), seen.policyErr)
 	}
@@ -116,10 +118,14 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 // localTopic returns the fields of a [feed.LocalTopic] that do not depend on the target.
 func localTopic(t *metadata.Topic) feed.LocalTopic {
 	local := feed.LocalTopic{
-		PlannedTopic: messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions))},
-		CreatedAt:    t.CreatedAt, SourceID: t.SourceID(), StartOffsets: t.StartOffsets(), Mirrored: t.IsMirrored(),
-		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "", OffsetsPending: t.Start.OffsetsPending != 0,
-		Retired: t.Stop.Retired,
+		PlannedTopic:   messages.PlannedTopic{Name: t.Name, Partitions: int32(len(t.Partitions))},
+		CreatedAt:      t.CreatedAt,
+		SourceID:       t.SourceID(),
+		StartOffsets:   t.StartOffsets(),
+		Mirrored:       t.IsMirrored(),
+		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "",
+		OffsetsPending: t.Start.OffsetsPending != 0,
+		Retired:        t.Stop.Retired,
 	}
 	if r := t.Start.Reversal; r != nil {
 		local.OffsetsAtMove = r.GroupOffsets
@@ -132,21 +138,26 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 	if j.run.first.Return != nil {
 		return j.readWritableLogs(ctx, earlier)
 	}
+
 	node := j.run.node
 	name := j.run.first.Mirror
 	now := &feed.Logs{Began: node.Clock.Now(), Of: make(map[messages.TopicPartition]feed.Log, len(earlier.Of))}
 	limiter := feed.Limiter{Earlier: earlier}
-	if limiter.Point, limiter.PointErr = j.mirrors.PointEnds(ctx, name); limiter.PointErr == nil {
+	limiter.Point, limiter.PointErr = j.mirrors.PointEnds(ctx, name)
+	if limiter.PointErr == nil {
 		transactional := slices.Collect(maps.Keys(limiter.Point))
 		j.run.observe(func(o *observations) { o.transactional = transactional })
 	}
+
 	image := node.Store.Image()
-	partitions := partitionsOf(slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(name)),
-		func(t *metadata.Topic) bool {
-			stored := j.Stored(image).Topic(t)
-			return stored.Name == "" || stored.Stage.Ended()
-		}))
+	isNotFed := func(t *metadata.Topic) bool {
+		stored := j.Stored(image).Topic(t)
+		return stored.Name == "" || stored.Stage.Ended()
+	}
+	partitions := partitionsOf(slices.DeleteFunc(slices.Clone(image.TopicsOfMirror(name)), isNotFed))
 	results := ReadLogs(ctx, node, partitions)
+
+	// The metadata must be newer than the logs; see [feed.Limiter].
 	image = node.Store.Image()
 	limiter.Stored = j.Stored(image)
 	if m := image.Mirror(name); m != nil && m != j.mirror {
@@ -154,6 +165,7 @@ func (j *mirrorJob) ReadLogs(ctx context.Context, earlier *feed.Logs) *feed.Logs
 		// The controller has validated them.
 		j.progress, _ = messages.CompilePatterns(config.MirrorValues(m.Configs).List(config.MirrorProgressTopics))
 	}
+
 	progress := map[string]bool{}
 	for i, res := range results {
 		tp := partitions[i]
@@ -237,8 +249,9 @@ func (r *run) watchPolicy(ctx context.Context) {
 		r.observe(func(o *observations) {
 			o.policyErr = err
 			o.users = findings
-			if err == nil && (o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs) ||
-				!maps.Equal(current, nodeConfigs)) {
+			changedThere := o.policy == nil || !maps.Equal(o.policy.Configs, policy.Configs)
+			changedHere := !maps.Equal(current, nodeConfigs)
+			if err == nil && (changedThere || changedHere) {
 				o.policy = &policy
 				nodeConfigs = current
 				o.updateStandby()

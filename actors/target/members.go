@@ -45,8 +45,8 @@ func (e *earlyGroups) update(active map[string][]string, complete bool, locked m
 		case stage == messages.TargetFed && complete: // the feed repairs the offsets of a group whose members have left
 			e.byTopic[topic] = active[topic]
 		case !e.unlocked[topic]:
-			e.byTopic[topic] = slices.Compact(
-				slices.Sorted(slices.Values(slices.Concat(e.byTopic[topic], active[topic]))))
+			groups := slices.Concat(e.byTopic[topic], active[topic])
+			e.byTopic[topic] = slices.Compact(slices.Sorted(slices.Values(groups)))
 		}
 	}
 }
@@ -88,13 +88,15 @@ func (e *earlyGroups) findings(topics []messages.TargetTopic) (found []protectio
 			}
 		}
 	}
+
 	index := map[string]int{}
 	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
 		set := strings.Join(byGroup[group], ",")
 		if _, known := index[set]; !known {
 			index[set] = len(found)
 			found = append(found, protection.Finding{
-				Kind: protection.KindTargetMembers, For: byGroup[group],
+				Kind: protection.KindTargetMembers,
+				For:  byGroup[group],
 				Text: "members are running on the target while the topics reject writes, and may have skipped work; " +
 					kraft.MembersAdvice,
 			})
@@ -118,8 +120,8 @@ func (r *run) watchMembers(ctx context.Context) {
 		cancel()
 		locked := map[string]messages.TargetStage{}
 		for _, t := range r.stored().Topics {
-			if there, _ := r.view.Topic(t.Name); !t.Stage.Ended() &&
-				messages.IsWriteLock(there.Configs[messages.LockSize]) {
+			there, _ := r.view.Topic(t.Name)
+			if !t.Stage.Ended() && messages.IsWriteLock(there.Configs[messages.LockSize]) {
 				locked[t.Name] = t.Stage
 			}
 		}

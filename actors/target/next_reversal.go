@@ -35,9 +35,8 @@ func (s *Service) watchEnded(ctx context.Context) {
 }
 
 func hasTopicsOnTarget(image *metadata.Image, mirror string) bool {
-	return len(locate.Mirror(image, mirror, nil).Where(func(p cycle.Position) bool {
-		return p.Has(cycle.SomeMoved)
-	})) > 0
+	someMoved := func(p cycle.Position) bool { return p.Has(cycle.SomeMoved) }
+	return len(locate.Mirror(image, mirror, nil).Where(someMoved)) > 0
 }
 
 func (s *Service) isTargetSilent(ctx context.Context, mirror string) bool {

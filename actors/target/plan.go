@@ -45,14 +45,18 @@ func (s *Service) newPlanner(
 		return nil, fmt.Errorf("%w: name the target with --target HOST:PORT, or with %s in its settings",
 			messages.ErrInvalidRequest, config.BootstrapServers)
 	}
+
 	p := &planner{mirrors: s.config.Mirrors, req: req, image: s.node.Store.Image(), partial: map[string]bool{}}
 	survey.LockOutWriters = req.LockOutWriters
 	if p.Plan, err = s.node.NewPlan(ctx, survey, req.Config); err != nil {
 		return nil, err
 	}
+
 	p.report = messages.TargetReport{Node: messages.NoNode, Target: messages.Target{
-		Mirror: req.Mirror, Address: p.Cluster.Address, ThrottleBytes: req.ThrottleBytes,
-		Dedicated: req.Dedicated != nil && *req.Dedicated,
+		Mirror:        req.Mirror,
+		Address:       p.Cluster.Address,
+		ThrottleBytes: req.ThrottleBytes,
+		Dedicated:     req.Dedicated != nil && *req.Dedicated,
 	}}
 	return p, nil
 }
@@ -144,6 +148,7 @@ func (s *Service) add(
 		return none, fmt.Errorf("%w: mirror %s has no topics yet, so the target cannot be checked; see kagami status",
 			messages.ErrUnknownTopicOrPartition, req.Mirror)
 	}
+
 	operation := plan.Add
 	if req.Reverse != nil {
 		operation = plan.Reverse
@@ -153,10 +158,12 @@ func (s *Service) add(
 		return none, err
 	}
 	defer p.Close()
+
 	p.run(ctx, p.check)
 	if !mayProceed(req, p.report.Verdict) {
 		return p.report, nil
 	}
+
 	err = p.start(ctx, who, func(cmd messages.StartTarget) messages.Command {
 		cmd.Settings = s.withKept(req.Mirror, cmd.Settings)
 		return cmd
@@ -177,6 +184,7 @@ func (p *planner) check(ctx context.Context) {
 	if !connected {
 		return
 	}
+
 	if p.reversal != nil && p.reversal.former.Runs() { // the running guest may have the ports
 		p.Settings.Listener = withFreePorts(p.Settings.Listener, true)
 	}
@@ -186,6 +194,7 @@ func (p *planner) check(ctx context.Context) {
 		p.checkReturn(ctx, topics)
 		return
 	}
+
 	if p.req.Reverse != nil && p.req.Dedicated == nil {
 		dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
 		p.report.Dedicated = slices.Contains(dedicated, p.Description.ClusterID)
@@ -197,6 +206,7 @@ func (p *planner) check(ctx context.Context) {
 		p.findTaken()
 		return
 	}
+
 	missing, err := new(userCheck).findMissing(ctx, p.Service, p.Cluster, p.req.Mirror)
 	p.Survey.Users.Missing = missing
 	if err != nil {
@@ -211,6 +221,7 @@ func (p *planner) selectTopics() (topics []*metadata.Topic) {
 	if p.returning != nil {
 		return p.returning.topics
 	}
+
 	selection := &p.Survey.Selection
 	for _, t := range p.image.TopicsOfMirror(p.req.Mirror) {
 		if t.IsMirrored() {
@@ -235,6 +246,7 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 		p.SurveyTopic(t).MinISR = minISR
 		created = append(created, planned)
 	}
+
 	p.Passed("the new topics", p.TryTopics(ctx, created))
 	surveyed := p.SurveyedTopics()
 	isRefused := func(t messages.PlannedTopic) bool { return !p.Survey.Admits(surveyed[t.Name]) }
@@ -260,6 +272,7 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	view, _ := p.View.Snapshot()
 	p.report.Phase = messages.TargetFeeding
 	defer func() { p.report.Phase = "" }()
+
 	reader := accessReader{
 		node:   p.Service,
 		conn:   p.Connection,
@@ -269,10 +282,12 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	if p.reversal != nil {
 		reader.source = &p.reversal.grants
 	}
+
 	views, err := reader.read(ctx, topics)
 	if err != nil {
 		return err
 	}
+
 	// If the point is unavailable, the status later reports the risks that this check misses.
 	point, _ := p.mirrors.PointEnds(ctx, p.req.Mirror)
 	views.Transactional = slices.Collect(maps.Keys(point))
@@ -283,18 +298,24 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 		Adds:        true,
 		Copies:      map[messages.TargetCopy]messages.CopyState{},
 	}
+
 	p.copies = access.Adopt(ownTopics(view, reader.target))
 	for _, c := range p.copies {
 		access.Copies[c.TargetCopy] = c.State
 	}
 	changes := access.Plan()
 	p.Survey.Access = plan.Access{
-		ACLs: views.There.ACLs, Enforced: !views.NoAuthorizer, MayAllowEveryone: p.Policy.MayAllowEveryone,
-		Dedicated: p.report.Dedicated, OwnTopics: tenantTopics(p.image, view, reader.target),
-		OwnGrants:   access.OwnGrants(),
-		HasCopies:   len(views.Source.ACLs)+len(views.Source.Settings) > 0,
-		CreatesACLs: len(changes.Create) > 0, Findings: changes.Findings,
+		ACLs:             views.There.ACLs,
+		Enforced:         !views.NoAuthorizer,
+		MayAllowEveryone: p.Policy.MayAllowEveryone,
+		Dedicated:        p.report.Dedicated,
+		OwnTopics:        tenantTopics(p.image, view, reader.target),
+		OwnGrants:        access.OwnGrants(),
+		HasCopies:        len(views.Source.ACLs)+len(views.Source.Settings) > 0,
+		CreatesACLs:      len(changes.Create) > 0,
+		Findings:         changes.Findings,
 	}
+
 	for _, w := range changes.Withheld {
 		withheld := plan.Withheld{Item: w.TargetCopy.String(), Reason: w.Reason}
 		p.Survey.Access.Withheld = append(p.Survey.Access.Withheld, withheld)
@@ -341,6 +362,7 @@ func (s *Service) replaceSettings(
 	if t.Return == nil && req.Dedicated != nil && *req.Dedicated != t.Dedicated {
 		change.Dedicated = req.Dedicated
 	}
+
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
 	survey.Fed = &t.Target
 	if change.Dedicated != nil && *change.Dedicated {
@@ -350,8 +372,10 @@ func (s *Service) replaceSettings(
 		}
 		survey.Access = plan.Access{Dedicated: true, HasCopies: true, OwnTopics: own}
 	}
-	if stored, err := s.node.StoredSettings(t.Mirror, t.Return != nil); len(req.Config) > 0 &&
-		(err != nil || !kraft.SameSettings(req.Config, stored)) {
+
+	stored, err := s.node.StoredSettings(t.Mirror, t.Return != nil)
+	hasOtherSettings := len(req.Config) > 0 && (err != nil || !kraft.SameSettings(req.Config, stored))
+	if hasOtherSettings {
 		p, err := s.newPlanner(ctx, req, survey)
 		if err != nil {
 			return none, err
@@ -367,6 +391,7 @@ func (s *Service) replaceSettings(
 			change.Connection.Settings = s.withKept(t.Mirror, p.Given)
 		}
 	}
+
 	isNew := change.Dedicated != nil || change.Connection != nil || change.Return != nil
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
@@ -374,6 +399,7 @@ func (s *Service) replaceSettings(
 			return none, err
 		}
 	}
+
 	report := s.reportOf(ctx, t.Target)
 	report.NewSettings = isNew
 	report.Verdict = verdict

@@ -38,10 +38,12 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	if len(topics)+len(p.replaced) == 0 {
 		return nil
 	}
+
 	originals, err := p.readOriginals(ctx, topics)
 	if err != nil && !errors.Is(err, kraft.ErrGroupDenied) { // the check of the groups reports that
 		return fmt.Errorf("read what an earlier feed has stored on the target: %w", err)
 	}
+
 	var candidates []*candidate
 	for _, t := range topics {
 		c := p.newCandidate(t, originals[t.Name])
@@ -56,12 +58,14 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 			TargetID:  c.adopted.TargetID,
 		})
 	}
+
 	if p.isRehearsal() {
 		return nil
 	}
 	if err := p.Watch(ctx, func() error { return p.compareAll(ctx, candidates) }); err != nil {
 		return err
 	}
+
 	for _, c := range candidates {
 		sum := c.summarize()
 		if !p.Survey.IsUnrelated(c.surveyed) {
@@ -103,9 +107,14 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
 	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 	c.adopted = messages.AdoptedTopic{
-		Name: t.Name, TargetID: there.ID, Partitions: there.Partitions, Kept: map[string]string{},
-		Replaced: map[string]string{}, WasLocked: messages.IsWriteLock(c.own[messages.LockSize]),
+		Name:       t.Name,
+		TargetID:   there.ID,
+		Partitions: there.Partitions,
+		Kept:       map[string]string{},
+		Replaced:   map[string]string{},
+		WasLocked:  messages.IsWriteLock(c.own[messages.LockSize]),
 	}
+
 	lock := messages.TargetLock()
 	if c.adopted.WasLocked {
 		maps.DeleteFunc(c.own, func(key, value string) bool { return value == lock[key] || key == messages.LockSize })
@@ -119,22 +128,25 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 			}
 		}
 	}
+
 	c.adopted.Retention = messages.RetentionOf(c.own)
 	if c.adopted.WasLocked && original.Mirror != "" {
 		p.partial[t.Name] = original.CompleteAt == 0 && !original.Unchanged
 	}
 	for key, value := range c.own {
 		isThrottle := strings.HasSuffix(key, ".replication.throttled.replicas")
-		if !isThrottle &&
-			(config.StandbyDecides(p.image.Mirror(p.req.Mirror).Configs, key) || config.Topic().Lookup(key) == nil) {
+		isNotCopied := config.StandbyDecides(p.image.Mirror(p.req.Mirror).Configs, key)
+		isUnknown := config.Topic().Lookup(key) == nil
+		if !isThrottle && (isNotCopied || isUnknown) {
 			c.adopted.Kept[key] = value
 		}
 		if lock[key] != "" {
 			c.adopted.Replaced[key] = value
 		}
 	}
-	c.adopted.Compacted = guest.IsCompacted(cmp.Or(c.own[config.CleanupPolicy],
-		p.Policy.Defaults.String(config.CleanupPolicy)))
+
+	cleanupPolicy := cmp.Or(c.own[config.CleanupPolicy], p.Policy.Defaults.String(config.CleanupPolicy))
+	c.adopted.Compacted = guest.IsCompacted(cleanupPolicy)
 	p.surveyCandidate(c, t, original)
 	return c
 }
@@ -152,6 +164,7 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kraf
 		p.surveyReturned(c, t)
 		return
 	}
+
 	if r := t.Start.Reversal; r != nil && r.HandedOverBy == c.adopted.TargetID {
 		s.Moved = true
 		s.Lacked = r.Lacked
@@ -160,6 +173,7 @@ func (p *planner) surveyCandidate(c *candidate, t *metadata.Topic, original kraf
 		c.adopted.CopiedEnds = r.CopiedEnds
 		c.adopted.SourceLacks = s.SourceLacks()
 	}
+
 	former := p.image.Target(t.Mirror).Topic(t)
 	wasLeftFed := former.TargetID == c.adopted.TargetID && former.Stage == messages.TargetFed
 	s.WasFed = wasLeftFed && s.Locked && original.CompleteAt > 0
@@ -181,10 +195,12 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 		c.found = make([]*feed.Adoption, len(c.leaders))
 		c.counts = make([]feed.Counts, len(c.leaders))
 	}
+
 	groups, err := p.ReadGroups(ctx, names)
 	if err != nil {
 		return err
 	}
+
 	for part := range slices.Chunk(leaders, rangesAtOnce) {
 		ranges := p.readRanges(ctx, part)
 		errs := make([]error, len(part))
@@ -202,6 +218,7 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 			return err
 		}
 	}
+
 	for _, c := range candidates {
 		for _, counts := range c.counts {
 			c.surveyed.Log.NewestAt = max(c.surveyed.Log.NewestAt, counts.NewestAt)
@@ -235,6 +252,7 @@ func (p *planner) readRanges(ctx context.Context, leaders []kraft.Replica) []log
 		}
 		return ranges
 	}
+
 	for i, local := range ReadLogs(ctx, p.Service, partitions) {
 		ranges[i].local = local
 	}
@@ -277,6 +295,7 @@ func (p *planner) compare(ctx context.Context, c *candidate, ranges logRanges, g
 	if err != nil {
 		return err
 	}
+
 	c.counts[partition], err = a.Count(read, host, func() (map[int64]int64, error) {
 		return p.FindAborted(ctx, guest.Tail{Host: a.Host, DivergedAt: a.CopiedEnd(), WithOpen: true})
 	})
@@ -348,7 +367,10 @@ func (p *planner) lockAdopted(ctx context.Context) error {
 		locks := feed.ConfigChanges{}
 		for _, t := range topics {
 			original := kraft.Original{
-				Guest: p.Guest.BrokerID, Mirror: p.req.Mirror, Configs: t.Replaced, Retention: t.Retention,
+				Guest:     p.Guest.BrokerID,
+				Mirror:    p.req.Mirror,
+				Configs:   t.Replaced,
+				Retention: t.Retention,
 				Unchanged: !p.partial[t.Name],
 			}
 			originals = append(originals, original.Offset(t.Name, t.TargetID))

@@ -23,10 +23,12 @@ func (r *reversal) readHandovers(ctx context.Context, topics []*metadata.Topic) 
 	if len(moved) == 0 {
 		return nil
 	}
+
 	ends, err := r.mirrors.CopiedEnds(ctx, r.mirror.Name, moved)
 	if err != nil {
 		return err
 	}
+
 	r.cmd.Handovers = map[string]messages.Handover{}
 	for _, t := range moved {
 		r.cmd.Handovers[t.Name] = messages.Handover{CopiedEnds: ends[t.Name], GroupOffsets: messages.TopicOffsets{}}

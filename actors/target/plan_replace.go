@@ -60,10 +60,12 @@ func (p *planner) surveyReplaced(ctx context.Context, topics []*metadata.Topic) 
 	if len(topics) == 0 {
 		return nil
 	}
+
 	originals, err := p.readOriginals(ctx, topics)
 	if ignoreDeniedOriginals(p.report.Target, err) != nil {
 		return err
 	}
+
 	p.report.Replaced = map[string]messages.TopicID{}
 	for _, t := range topics {
 		c := p.newCandidate(t, originals[t.Name])
@@ -140,6 +142,7 @@ func (s *Service) replaceBlocked(
 		return none, err
 	}
 	defer p.Close()
+
 	p.run(ctx, func(ctx context.Context) {
 		if _, connected := p.Inspect(ctx, guest.Names(topics)); connected {
 			p.Guest = t.Guest
@@ -156,6 +159,7 @@ func (s *Service) replaceBlocked(
 			return none, err
 		}
 	}
+
 	report := s.report(ctx, t.Mirror)
 	report.Replaced = p.report.Replaced
 	report.Verdict = p.report.Verdict

@@ -42,24 +42,30 @@ func (s *Service) startReturn(
 	if err := controller.CheckNoReturn(s.node.Store.Image(), req.Mirror); err != nil {
 		return none, err
 	}
+
 	req.Config = s.returnSettings(req)
 	p, err := s.newPlanner(ctx, req, s.node.NewSurvey(plan.Return, req.Mirror))
 	if err != nil {
 		return none, err
 	}
 	defer p.Close()
+
 	p.report.Return = &messages.Return{CopyACLs: req.Reverse.CopyACLs, Decisions: req.Decisions}
 	p.report.Return.PlannedAt = p.image.Offset()
 	p.selectReturned(topics)
 	p.run(ctx, p.check)
 	summary := &messages.ReversalReport{
-		Kind: messages.ReversalReturn, Follower: p.report.Address, Topics: guest.Names(topics),
+		Kind:      messages.ReversalReturn,
+		Follower:  p.report.Address,
+		Topics:    guest.Names(topics),
 		Rehearsal: p.isRehearsal(),
 	}
+
 	p.report.Reversal = summary
 	if !mayProceed(req, p.report.Verdict) {
 		return p.report, nil
 	}
+
 	var started messages.Target
 	err = p.start(ctx, who, func(cmd messages.StartTarget) messages.Command {
 		for _, row := range p.report.Partitions {
@@ -71,6 +77,7 @@ func (s *Service) startReturn(
 	if err != nil {
 		return none, err
 	}
+
 	report := s.reportOf(ctx, started)
 	summary.Done = true
 	report.Reversal = summary
@@ -87,14 +94,18 @@ func (s *Service) returnSettings(req messages.TargetRequest) map[string]string {
 	if m == nil || !hasOnlyAddress(req.Config) {
 		return req.Config
 	}
+
 	toSource := namesSource(m, req.Config)
-	if previous != nil && (previous.Address == address || (toSource && previous.IsSource(m))) {
+	hadSameAddress := previous != nil && previous.Address == address
+	hadSameSource := previous != nil && toSource && previous.IsSource(m)
+	if hadSameAddress || hadSameSource {
 		// If they cannot be decrypted, the plan says which ones are missing.
 		remembered, _ := s.node.StoredSettings(req.Mirror, true)
 		if (toSource && len(remembered) > 0) || remembered[config.BootstrapServers] != "" {
 			return remembered
 		}
 	}
+
 	if !toSource {
 		return req.Config
 	}
@@ -122,6 +133,7 @@ func (p *planner) selectReturned(selected []*metadata.Topic) {
 	if previous := p.image.Return(p.req.Mirror); previous != nil && !previous.IsFenced() {
 		r.removed = previous
 	}
+
 	found := &p.Survey.Selection
 	found.Explicit = len(p.req.Reverse.Topics) > 0
 	for _, t := range selected {
@@ -133,6 +145,7 @@ func (p *planner) selectReturned(selected []*metadata.Topic) {
 		r.topics = append(r.topics, t)
 		r.rehearsal = r.rehearsal || t.IsMirrored()
 	}
+
 	names := guest.Names(selected)
 	for _, t := range p.image.Topics() {
 		switch _, isSelected := slices.BinarySearch(names, t.Name); {
@@ -162,6 +175,7 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 	} else {
 		p.Survey.Skip("the groups", "a comparison of the topics")
 	}
+
 	p.Passed("the ACLs", p.planACLs(ctx))
 	p.checkUsers(ctx)
 	p.checkDecided()
@@ -176,6 +190,7 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 			found.Unmirrored = append(found.Unmirrored, t.Name)
 		}
 	}
+
 	if toSource && !p.isRehearsal() {
 		p.findDeleted(m)
 	}
@@ -187,6 +202,7 @@ func (p *planner) findDeleted(m *metadata.Mirror) {
 	if !p.Passed("the mirror's patterns", err) {
 		return
 	}
+
 	found := &p.Survey.Selection
 	view, _ := p.View.Snapshot()
 	for _, name := range slices.Sorted(maps.Keys(view.Topics)) {
@@ -211,6 +227,7 @@ func (p *planner) checkOtherTarget() {
 	if !other.Runs() || p.Survey.Guest == nil {
 		return
 	}
+
 	p.Survey.Guest.SharesCluster = other.ClusterID == p.Description.ClusterID
 	stored, _ := p.StoredSettings(other.Mirror, other.Return != nil) // with an error, the other guest does not run
 	theirs, _ := kraft.ParseSettings(stored, nil)
@@ -258,10 +275,12 @@ func (p *planner) checkReturnedGroups(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	commits, kept := both.Merge(p.returning.partitions)
 	if err := p.SurveyGroups(ctx, commits); err != nil || p.isRehearsal() {
 		return err
 	}
+
 	for _, name := range kept {
 		p.Survey.Groups = append(p.Survey.Groups, plan.Group{Name: name, OwnOffsets: true})
 	}
@@ -293,11 +312,13 @@ func (p *planner) checkUsers(ctx context.Context) {
 	if len(ours) == 0 {
 		return
 	}
+
 	theirs, err := p.Cluster.ScramUsers(ctx)
 	if err != nil {
 		p.Survey.Users.Err = kraft.Explain(err)
 		return
 	}
+
 	var missing []string
 	for _, u := range ours {
 		if _, ok := theirs[messages.CredentialSetting(u.Name, u.Mechanism)]; !ok {

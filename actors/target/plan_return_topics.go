@@ -31,6 +31,7 @@ func (p *planner) readForReturn(ctx context.Context, topics []*metadata.Topic) (
 	if r.rehearsal {
 		return nil
 	}
+
 	partitions := partitionsOf(topics)
 	for i, log := range ReadLogs(ctx, p.Service, partitions) {
 		if log.Err != nil || !log.Value.Writable {
@@ -40,9 +41,9 @@ func (p *planner) readForReturn(ctx context.Context, topics []*metadata.Topic) (
 	if r.epochs, err = p.mirrors.lastEpochsOf(ctx, existing); err != nil {
 		return err
 	}
-	if mirrored := slices.DeleteFunc(existing, func(t *metadata.Topic) bool {
-		return t.Mirror == ""
-	}); len(mirrored) > 0 {
+
+	mirrored := slices.DeleteFunc(existing, func(t *metadata.Topic) bool { return t.Mirror == "" })
+	if len(mirrored) > 0 {
 		r.copiedEnds, err = p.mirrors.CopiedEnds(ctx, p.req.Mirror, mirrored)
 	}
 	return err
@@ -69,6 +70,7 @@ func (p *planner) originalForReturn(t *metadata.Topic, onTarget kraft.Original) 
 	if onTarget.Mirror != "" {
 		return onTarget
 	}
+
 	local := p.TopicValues(t)
 	guessed := kraft.Original{Configs: map[string]string{messages.LockSize: local.String(messages.LockSize)}}
 	guessed.Retention = messages.RetentionHold()
@@ -108,6 +110,7 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 	case reversal != nil && reversal.HandedOverBy == adopted.TargetID: // the source before the last one
 		adopted.CopiedEnds = reversal.CopiedEnds
 	}
+
 	if p.continuesRemoved(*adopted) {
 		adopted.GuestEpochs = adopted.GuestSpans(r.removed.Partitions)
 	}
@@ -122,8 +125,8 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 	}
 
 	// Unlike a broker's response, the overrides in the metadata log cannot be out of date.
-	theirs := withoutLock(fetch.TopicConfigs{Overrides: c.own, Defaults: r.configs[t.Name].Defaults},
-		*adopted, p.Policy)
+	reported := fetch.TopicConfigs{Overrides: c.own, Defaults: r.configs[t.Name].Defaults}
+	theirs := withoutLock(reported, *adopted, p.Policy)
 	c.differences = compareConfigs(adopted, p.TopicValues(t), p.Overrides(t), theirs, p.req.Decisions)
 	prepareCopy(adopted, c.differences)
 	for key := range adopted.Interim {
@@ -131,6 +134,7 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 			adopted.Replaced[key] = value
 		}
 	}
+
 	own := config.TopicValues(c.own, p.Policy.Configs)
 	s.ShorterLimit = guest.ShorterLimit(p.image.Mirror(p.req.Mirror), own, p.Overrides(t))
 	for _, key := range slices.Sorted(maps.Keys(adopted.Decided)) {
@@ -149,11 +153,13 @@ func (p *planner) completeForReturn(c *candidate, partition int32, local feed.Lo
 	earlier := p.returning.removed.Partitions[a.Host.TopicPartition]
 	hasOnlyCopies := earlier.Touched() && !earlier.Unverified && a.End <= earlier.End
 	if hasOnlyCopies && c.adopted.WasLocked && p.continuesRemoved(c.adopted) { // its tail is in the quarantine already
-		c.counts[partition].Own, c.counts[partition].NewestAt = 0, 0
+		c.counts[partition].Own = 0
+		c.counts[partition].NewestAt = 0
 	}
 	if a.Related || c.adopted.TargetID == c.SourceID {
 		return nil
 	}
+
 	// Without the limit of the failover, the copies of an earlier return show the relation too.
 	unlimited := feed.NewAdoption(c.LocalTopic, messages.AdoptedTopic{}, a.Host, a.Log, time.Time{})
 	err := unlimited.Diverge(local, host, nil)
@@ -204,6 +210,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		stored := messages.TargetTopic{Name: name, CreatedAt: p.image.Topic(name).CreatedAt}
 		p.report.Topics = append(p.report.Topics, stored)
 	}
+
 	slices.SortFunc(p.report.Topics, func(a, b messages.TargetTopic) int { return cmp.Compare(a.Name, b.Name) })
 	planned := p.plannedReturn()
 	for _, c := range p.returning.candidates {
@@ -217,6 +224,7 @@ func (p *planner) planPartitions(ctx context.Context) error {
 			}
 		}
 	}
+
 	partitions := partitionsOf(p.image.TopicsOf(planned))
 	for i, log := range ReadLogs(ctx, p.Service, partitions) {
 		tp := partitions[i]
@@ -225,8 +233,13 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		}
 		planned.Partitions[tp] = planned.Partition(tp)
 		p.report.Partitions = append(p.report.Partitions, messages.TargetProgress{
-			Topic: tp.Topic, Partition: tp.Partition, Stored: planned.Partitions[tp],
-			LocalStart: log.Value.Start, LocalEnd: log.Value.End, Limit: log.Value.End, Copied: messages.NoOffset,
+			Topic:      tp.Topic,
+			Partition:  tp.Partition,
+			Stored:     planned.Partitions[tp],
+			LocalStart: log.Value.Start,
+			LocalEnd:   log.Value.End,
+			Limit:      log.Value.End,
+			Copied:     messages.NoOffset,
 		})
 	}
 	return nil

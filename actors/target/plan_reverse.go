@@ -64,11 +64,13 @@ func (s *Service) reverse(
 	if err != nil {
 		return none, err
 	}
+
 	isDone := hasSwapped(locate.Mirror(image, req.Mirror, nil)) && !former.Feeds()
 	kept, err := s.settingsOfFollower(m, stored, isDone)
 	if err != nil {
 		return none, err
 	}
+
 	namesOnlyKept := maps.Equal(req.Config, map[string]string{config.BootstrapServers: kept[config.BootstrapServers]})
 	if len(req.Config) == 0 || namesOnlyKept {
 		req.Config = kept
@@ -81,11 +83,13 @@ func (s *Service) reverse(
 			"to fail back from this cluster, see docs/README.md#which-command",
 			messages.ErrResourceNotFound, req.Mirror)
 	}
+
 	r, err := s.newReversal(ctx, req, stored)
 	if err != nil {
 		return none, err
 	}
 	defer r.source.Close()
+
 	r.cmd.Principal = who.Principal
 	r.check(ctx, req.Action == messages.TargetAdd)
 	if promoted := r.survey.Reversal.Promoted; len(promoted) > 0 {
@@ -96,14 +100,17 @@ func (s *Service) reverse(
 			return s.reverse(ctx, who, req)
 		}
 	}
+
 	if req.Reverse.NoTarget || len(r.topics)+len(r.cmd.Deleted) == 0 {
 		return r.withoutTarget(ctx, who, req)
 	}
+
 	p, err := s.newPlanner(ctx, req, r.survey)
 	if err != nil {
 		return none, err
 	}
 	defer p.Close()
+
 	p.reversal = r
 	p.run(ctx, p.check)
 	p.report.Reversal = &r.ReversalReport
@@ -160,16 +167,22 @@ func (s *Service) newReversal(
 ) (*reversal, error) {
 	image := s.node.Store.Image()
 	r := &reversal{
-		node: s.node, mirrors: s.config.Mirrors, mirror: image.Mirror(req.Mirror), former: image.Target(req.Mirror),
+		node:       s.node,
+		mirrors:    s.config.Mirrors,
+		mirror:     image.Mirror(req.Mirror),
+		former:     image.Target(req.Mirror),
 		keptTarget: kraft.WithKept(stored, nil, nil),
 	}
+
 	if _, err := messages.CompilePatterns(req.Reverse.Exclude); err != nil {
 		return nil, err
 	}
+
 	configs, err := metadata.OpenConfigs(s.node.Secrets, messages.ResourceClusterMirror, req.Mirror, r.mirror.Configs)
 	if err != nil {
 		return nil, err
 	}
+
 	r.keptSource = connectionOf(configs)
 	r.cmd = messages.ReverseMirror{
 		Mirror:    req.Mirror,
@@ -178,25 +191,29 @@ func (s *Service) newReversal(
 		SourceIDs: map[string]messages.TopicID{},
 	}
 	earlier := &metadata.Mirror{Configs: kraft.Kept(stored, kraft.KeptSource)}
+	next := &metadata.Mirror{Configs: map[string]string{config.BootstrapServers: r.former.Address}}
 	switch {
 	case len(req.Reverse.SourceConfig) > 0:
 		r.cmd.Source = connectionOf(req.Reverse.SourceConfig)
-	case earlier.SharesSourceWith(&metadata.Mirror{
-		Configs: map[string]string{config.BootstrapServers: r.former.Address},
-	}):
+	case earlier.SharesSourceWith(next):
 		r.cmd.Source = earlier.Configs
 	default:
 		r.cmd.Source = connectionOf(r.keptTarget)
 	}
-	if r.Source = r.cmd.Source[config.BootstrapServers]; r.Source == "" {
+
+	r.Source = r.cmd.Source[config.BootstrapServers]
+	if r.Source == "" {
 		return nil, fmt.Errorf("%w: give the mirror's settings for %s with --mirror-config, including %s",
 			messages.ErrInvalidRequest, r.former.Address, config.BootstrapServers)
 	}
+
 	r.dedicated = dedicatedClusters(stored, r.former)
 	r.survey = s.node.NewSurvey(plan.Reverse, req.Mirror)
 	r.survey.SourceID = r.former.ClusterID
 	r.survey.Reversal = &plan.Reversal{
-		Source: r.Source, FormerSource: r.mirror.Configs[config.BootstrapServers], GuestPresent: r.former.Runs(),
+		Source:       r.Source,
+		FormerSource: r.mirror.Configs[config.BootstrapServers],
+		GuestPresent: r.former.Runs(),
 	}
 	r.source, err = kraft.NewCluster(ctx, r.cmd.Source, s.node.Log)
 	return r, err
@@ -249,11 +266,13 @@ func (r *reversal) checkLocal(ctx context.Context, proceeds bool) (topics []*met
 		}
 		topics = append(topics, t)
 	}
+
 	r.Rehearsal = !proceeds && r.former.Feeds() && len(found.Moved)+len(found.Promoted) == 0
 	found.Rehearsal = r.Rehearsal
 	if found.IsPremature() {
 		return nil
 	}
+
 	found.HasPromoted = slices.ContainsFunc(topics, r.isPromoted)
 	found.Stopping = findStopping(ctx, r.node, found.Moved)
 	return topics
@@ -267,20 +286,24 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 	if cluster.ID == "" {
 		return errors.New("it reports no cluster ID")
 	}
+
 	found := r.survey.Reversal
 	found.FoundID = cluster.ID
 	if found.FoundID != r.former.ClusterID {
 		return nil
 	}
+
 	configs, err := r.source.TopicConfigs(ctx, guest.Names(topics))
 	if err != nil {
 		return err
 	}
+
 	r.onSource = cluster.Topics
 	r.configs = configs
 	if err := r.findDeleted(ctx, topics); err != nil {
 		return err
 	}
+
 	for _, t := range topics {
 		switch there, exists := cluster.Topics[t.Name]; {
 		case slices.Contains(found.Deleted, t.Name):
@@ -294,10 +317,12 @@ func (r *reversal) readSource(ctx context.Context, topics []*metadata.Topic) err
 			r.cmd.SourceIDs[t.Name] = there.ID
 		}
 	}
+
 	selector, err := r.mirror.Patterns().Restart(guest.Names(topics)).Retire(r.cmd.Exclude).Compile()
 	if err != nil {
 		return err
 	}
+
 	image := r.node.Store.Image()
 	r.Selected = slices.DeleteFunc(slices.Sorted(maps.Keys(cluster.Topics)), func(name string) bool {
 		isNew := selector.Discovers(name) && image.Topic(name) == nil
@@ -313,6 +338,7 @@ func (r *reversal) findDeleted(ctx context.Context, topics []*metadata.Topic) er
 	if err != nil {
 		return err
 	}
+
 	for _, t := range topics {
 		there, isListed := r.onSource[t.Name]
 		isGone := !isListed && fetch.IsUnknownTopic(named.Topics[t.Name].Err)
@@ -321,6 +347,7 @@ func (r *reversal) findDeleted(ctx context.Context, topics []*metadata.Topic) er
 			r.cmd.Deleted = append(r.cmd.Deleted, t.Name)
 		}
 	}
+
 	r.cmd.AtMillis = r.node.Clock.Now().UnixMilli()
 	r.survey.Reversal.Deleted = r.cmd.Deleted
 	return nil
@@ -358,6 +385,7 @@ func (r *reversal) readGrants(ctx context.Context) (err error) {
 	if r.grants.ACLs, err = guest.ReadACLs(ctx, r.source); err != nil && !errors.Is(err, fetch.ErrSecurityDisabled) {
 		return err
 	}
+
 	quotas, err := r.source.Quotas(ctx)
 	maps.Copy(r.grants.Settings, quotas)
 	if fetch.IsDenied(err) { // the mirror does not get them either
@@ -423,7 +451,9 @@ func (r *reversal) withoutTarget(
 }
 
 func (p *planner) isRehearsal() bool {
-	return (p.reversal != nil && p.reversal.Rehearsal) || (p.returning != nil && p.returning.rehearsal)
+	rehearsesReversal := p.reversal != nil && p.reversal.Rehearsal
+	rehearsesReturn := p.returning != nil && p.returning.rehearsal
+	return rehearsesReversal || rehearsesReturn
 }
 
 // findTaken finds the new source's topics that would be mirrored, but whose names are taken on the new target.

@@ -29,6 +29,7 @@ func (s *Service) planSwitchover(ctx context.Context, t *metadata.Target, d mess
 	if !t.Feeds() || t.IsFenced() {
 		return s.reportOf(ctx, t.Target)
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
 	image := s.node.Store.Image()
@@ -38,12 +39,14 @@ func (s *Service) planSwitchover(ctx context.Context, t *metadata.Target, d mess
 	if !report.Ready && report.Problem != "" { // the target may not respond
 		return report
 	}
+
 	request := switchoverRequest{Offset: image.Offset(), Request: furtherDecisions{ReturnID: t.ID, Decisions: d}}
 	found, err := guest.CallNode(ctx, s.node, planSwitchoverCall, image.Controller(), request)
 	if err != nil {
 		report.Ready = false
 		report.Problem = "cannot compare the clusters: " + kraft.Explain(err)
 	}
+
 	report.Differences = found.Differences
 	report.Switchover = found.Switchover
 	return report
@@ -54,16 +57,19 @@ func (s *Service) localSwitchoverPlan(ctx context.Context, req furtherDecisions)
 	if err != nil {
 		return out, err
 	}
+
 	c, err := r.compareClusters(ctx, req.Decisions)
 	if err != nil {
 		return out, err
 	}
+
 	out.Differences = c.undecided
 	image := s.node.Store.Image()
 	m := image.Mirror(r.first.Mirror)
 	if m == nil {
 		return out, messages.ErrUnknownMirror
 	}
+
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	for _, f := range waivers.Apply(append(findLateTopics(image, r.stored()), c.findings...)) {
 		if f.Risk {

@@ -76,6 +76,7 @@ func (s *Service) notePromotions(ctx context.Context, mirror string) {
 	if len(names) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
 	defer cancel()
 	t := image.Target(mirror)
@@ -95,18 +96,21 @@ func (s *Service) findUnlocked(ctx context.Context, t *metadata.Target, names []
 		return nil, err
 	}
 	defer cluster.Close()
+
 	found, err := cluster.Topics(ctx, names)
 	if err != nil {
 		return nil, err
 	}
+
 	configs, err := cluster.TopicConfigs(ctx, names, messages.LockSize)
 	if err != nil {
 		return nil, err
 	}
+
 	return slices.DeleteFunc(names, func(name string) bool {
 		isSameTopic := found.Topics[name].ID == t.Named(name).TargetID
-		return !isSameTopic || configs[name].Err != nil ||
-			messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
+		mayBeLocked := configs[name].Err != nil || messages.IsWriteLock(configs[name].Overrides[messages.LockSize])
+		return !isSameTopic || mayBeLocked
 	}), nil
 }
 
@@ -129,11 +133,13 @@ func (s *Service) noteCaughtUp(ctx context.Context, mirror string, removals seen
 	if t == nil || t.Runs() || t.CaughtUp {
 		return
 	}
+
 	topics := topicsNamed(image, locate.Mirror(image, mirror, nil).In(cycle.Unadopted))
 	lacksOffsets := func(t *metadata.Topic) bool { return t.Start.OffsetsPending != 0 }
 	if len(topics) == 0 || slices.ContainsFunc(topics, lacksOffsets) {
 		return
 	}
+
 	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for _, res := range ReadLogs(ctx, s.node, partitionsOf(topics)) {
@@ -141,6 +147,7 @@ func (s *Service) noteCaughtUp(ctx context.Context, mirror string, removals seen
 			return
 		}
 	}
+
 	delete(removals, t.ID)
 	// After a failure, a later round repeats this.
 	s.node.Apply(ctx, messages.Requester{}, messages.ChangeTarget{Mirror: mirror, ID: t.ID, CaughtUp: true})
@@ -169,6 +176,7 @@ func (s *Service) finishPromotion(
 			return fmt.Errorf("remove the promoted target: %w", err)
 		}
 	}
+
 	stop := messages.StopMirrorTopics{Mirror: t.Mirror, AtMillis: s.node.Clock.Now().UnixMilli()}
 	for _, name := range topics {
 		stop.Topics = append(stop.Topics, messages.MirrorTopic{Name: name})
@@ -176,6 +184,7 @@ func (s *Service) finishPromotion(
 	if err := s.node.Apply(ctx, who, stop).Failure(); err != nil {
 		return fmt.Errorf("stop the promoted topics: %w", err)
 	}
+
 	for s.node.Store.Image().Target(t.Mirror).Runs() || len(findStopping(ctx, s.node, topics)) > 0 {
 		if s.node.Clock.Sleep(ctx, superviseInterval) != nil {
 			return fmt.Errorf("%w: the cleanup after the promotion continues; see kagami target status",

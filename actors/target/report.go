@@ -45,6 +45,7 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 	if err != nil {
 		return news{}, err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	n := news{
@@ -58,6 +59,7 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 		n.Undecided = len(r.seen.compared.undecided)
 		return n, nil
 	}
+
 	n.Findings = slices.Concat(n.Findings, r.seen.users, r.early.findings(r.stored().Topics))
 	if r.seen.standby != nil {
 		n.Standby = standbyVersion{r.started.UnixNano(), r.seen.standbyVersion}
@@ -128,6 +130,7 @@ func (s *Service) ask(ctx context.Context, controller messages.NodeID, t *metada
 			h.standby = standby
 		}
 	}
+
 	h.err = err
 	if err == nil && n.ID == t.ID {
 		h.news = n
@@ -150,11 +153,14 @@ func (ts *Targets) Standby(image *metadata.Image, mirror string) (standby *prote
 // transaction markers from there on must be kept, or the target would never apply them.
 func (ts *Targets) Lacks(image *metadata.Image, tp messages.TopicPartition) int64 {
 	t := image.Topic(tp.Topic)
-	if t == nil || !t.Fed || !image.Target(t.Mirror).Feeds() ||
-		image.Target(t.Mirror).Topic(t).Stage != messages.TargetFed {
+	if t == nil || !t.Fed {
 		return math.MaxInt64
 	}
-	return ts.heardOf(image.Target(t.Mirror), time.Time{}).committed(tp)
+	target := image.Target(t.Mirror)
+	if !target.Feeds() || target.Topic(t).Stage != messages.TargetFed {
+		return math.MaxInt64
+	}
+	return ts.heardOf(target, time.Time{}).committed(tp)
 }
 
 func (h *heard) committed(tp messages.TopicPartition) int64 {
@@ -183,6 +189,7 @@ func (ts *Targets) Copy(
 	if !target.Feeds() || !t.IsMirrored() {
 		return protection.Copy{}, false
 	}
+
 	h := ts.heardOf(target, now)
 	c := protection.Copy{End: h.committed(messages.TopicPartition{Topic: t.Name, Partition: partition})}
 	if h.standby != nil && !target.Topic(t).Taken { // without a standby, the checks have not seen the target
@@ -191,6 +198,7 @@ func (ts *Targets) Copy(
 	if target.Topic(t).Stage == messages.TargetPromoted {
 		c.Risk = "it was unlocked on the target without this cluster, and is no longer fed"
 	}
+
 	for _, f := range h.findings(now, ageMax) {
 		if f.Kind == protection.KindTargetStalled && (len(f.Topics) == 0 || f.Names(t.Name)) {
 			c.Risk = cmp.Or(c.Risk, f.Headline())
@@ -226,6 +234,7 @@ func (ts *Targets) AddToReport(
 	if t == nil {
 		return
 	}
+
 	h := ts.heardOf(t, now)
 	r.Target = &protection.Target{
 		Address:   t.Address,
@@ -237,6 +246,7 @@ func (ts *Targets) AddToReport(
 	if down := ts.down.Load(); down != nil && !t.Runs() {
 		r.TargetDown = (*down)[t.ID]
 	}
+
 	if t.Feeds() {
 		r.Target.Remaining = h.Remaining
 		r.Target.Doubt = h.Doubt
@@ -245,8 +255,10 @@ func (ts *Targets) AddToReport(
 		r.Target.UnderReplicated = h.UnderReplicated
 	}
 	if h.err != nil && now.Sub(h.at) >= feed.StalledAfter {
-		r.Target.Problem, r.Target.Stuck = h.err.Error(), guest.Names(image.TopicsOfMirror(mirror))
+		r.Target.Problem = h.err.Error()
+		r.Target.Stuck = guest.Names(image.TopicsOfMirror(mirror))
 	}
+
 	for _, local := range image.TopicsOfMirror(mirror) {
 		if t.Topic(local).Stage == messages.TargetPromoted {
 			r.Target.Promoted = append(r.Target.Promoted, local.Name)
@@ -255,6 +267,7 @@ func (ts *Targets) AddToReport(
 			r.Target.Adopting = append(r.Target.Adopting, local.Name)
 		}
 	}
+
 	r.Target.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Target.Stuck, r.Target.Adopting))))
 	r.Findings = append(r.Findings, describeStages(image, t, r.Target.Problem)...)
 	r.Findings = append(r.Findings, r.Target.DescribeUsableCopy()...)
@@ -267,8 +280,8 @@ func (ts *Targets) AddToReport(
 		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool {
 			return f.Kind.Check() == protection.CheckUsers && f.Kind != protection.KindTargetUsers // that is a return's
 		})
-		if _, promoted := protection.Find(r.Findings, protection.KindTargetPromoted); !promoted &&
-			len(r.Target.Adopting) == 0 {
+		_, promoted := protection.Find(r.Findings, protection.KindTargetPromoted)
+		if !promoted && len(r.Target.Adopting) == 0 {
 			r.Findings = append(r.Findings, protection.Finding{
 				Kind: protection.KindTarget,
 				Text: "a failover or switchover makes the topics writable on the target " + t.Address,
@@ -300,15 +313,18 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		pending.Text = "the target was removed during the handover, so neither cluster may be taking writes; " +
 			"unlock each topic there with kagami target promote"
 	}
+
 	moved := protection.Finding{
 		Kind: protection.KindTargetMoved,
 		Text: "writable on the target " + t.Address + ", and read-only here",
 	}
 	promoted := protection.Finding{
-		Kind: protection.KindTargetPromoted, Risk: true,
+		Kind: protection.KindTargetPromoted,
+		Risk: true,
 		Text: "unlocked on the target without this cluster, and no longer fed; if the applications run there, " +
 			"use kagami reverse, and otherwise see docs/reference/target.md#after-a-needless-promotion",
 	}
+
 	if t.Phase.Ended() {
 		promoted.Text = "unlocked on the target without this cluster, so a failover leaves each topic read-only here"
 	}
@@ -321,6 +337,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		Kind: protection.KindTargetLeftOut,
 		Text: "writable on this cluster, and not on the target",
 	}
+
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
 		switch p := locate.Topic(image, t.Mirror, local, 0); {
@@ -339,6 +356,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		}
 		f.Topics = append(f.Topics, local.Name)
 	}
+
 	if !t.Feeds() && len(moved.Topics) == 0 { // the target no longer matters
 		leftOut.Topics = nil
 	}
@@ -346,10 +364,11 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		func(f protection.Finding) bool { return len(f.Topics) == 0 })
 	if len(t.SkippedGroups) > 0 && len(moved.Topics) > 0 {
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindTargetSkipped, Groups: slices.Clone(t.SkippedGroups), For: slices.Clone(moved.Topics),
+			Kind:   protection.KindTargetSkipped,
+			Groups: slices.Clone(t.SkippedGroups),
+			For:    slices.Clone(moved.Topics),
 			Text: "members ran on the target before it was writable, or it refused the final offsets, " +
-				"so they may have skipped work or may repeat it; " +
-				kraft.MembersAdvice,
+				"so they may have skipped work or may repeat it; " + kraft.MembersAdvice,
 		})
 	}
 	return findings

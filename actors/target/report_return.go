@@ -27,6 +27,7 @@ func addCopies(report *messages.TargetReport, status feed.ReturnStatus, seen obs
 	if t.Feeds() && seen.compared.revision == t.Revision { // otherwise they may just have been decided
 		report.Differences = seen.compared.undecided
 	}
+
 	for i := range report.Partitions {
 		row := &report.Partitions[i]
 		c, known := status.Copies[messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}]
@@ -53,11 +54,16 @@ func addStoredPartitions(report *messages.TargetReport, image *metadata.Image, t
 		slices.SortFunc(partitions, messages.TopicPartition.Compare)
 		for _, tp := range slices.Compact(partitions) {
 			report.Partitions = append(report.Partitions, messages.TargetProgress{
-				Topic: tp.Topic, Partition: tp.Partition, State: string(state),
-				LocalEnd: messages.NoOffset, Copied: messages.NoOffset, Limit: messages.NoOffset,
+				Topic:     tp.Topic,
+				Partition: tp.Partition,
+				State:     string(state),
+				LocalEnd:  messages.NoOffset,
+				Copied:    messages.NoOffset,
+				Limit:     messages.NoOffset,
 			})
 		}
 	}
+
 	for i, row := range report.Partitions {
 		report.Partitions[i].Stored = t.Partition(messages.TopicPartition{Topic: row.Topic, Partition: row.Partition})
 	}
@@ -70,6 +76,7 @@ func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror
 	if r.Return == nil {
 		return
 	}
+
 	t := image.Return(mirror)
 	r.Findings = append(r.Findings, findLateTopics(image, t)...)
 	if h := ts.heardOf(t, now); t.Feeds() && h.err == nil {
@@ -88,15 +95,20 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 	if t == nil {
 		return nil
 	}
+
 	r := &protection.Return{
-		Address: t.Address, ClusterID: t.ClusterID, Phase: t.Phase, Step: t.Step(),
-		ToSource: t.IsSource(image.Mirror(mirror)),
+		Address:   t.Address,
+		ClusterID: t.ClusterID,
+		Phase:     t.Phase,
+		Step:      t.Step(),
+		ToSource:  t.IsSource(image.Mirror(mirror)),
 	}
 	for _, local := range image.TopicsOf(t) {
 		if t.Runs() || t.HasReturned(local) {
 			r.Topics = append(r.Topics, local.Name)
 		}
 	}
+
 	switch h := ts.heardOf(t, now); {
 	case len(r.Topics) == 0:
 		return nil
@@ -118,12 +130,17 @@ func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Find
 	if !t.Feeds() && !t.IsFenced() {
 		return nil
 	}
+
 	late := lateTopics(image, t)
 	if len(late) == 0 {
 		return nil
 	}
+
 	return []protection.Finding{{
-		Kind: protection.KindLateTopics, Risk: true, Topics: late, For: guest.Names(image.TopicsOf(t)),
+		Kind:   protection.KindLateTopics,
+		Risk:   true,
+		Topics: late,
+		For:    guest.Names(image.TopicsOf(t)),
 		Text: "created here after the return began, and so not copied to " + t.Address +
 			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
 	}}
@@ -137,6 +154,7 @@ func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding 
 	if t == nil || t.Runs() || t.IsFenced() {
 		return nil
 	}
+
 	waiting := slices.DeleteFunc(image.TopicsOf(t), func(local *metadata.Topic) bool {
 		p := locate.Topic(image, mirror, local, 0)
 		hadReturn := local.Stop.OldSource != nil && local.Stop.OldSource.Rewritten // since its last failover
@@ -148,12 +166,16 @@ func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding 
 			waivers.Covers(protection.KindLateTopics, name)
 		return isWaived && t.Named(name).Name == ""
 	})
+
 	if len(waiting) == 0 || len(left) == 0 {
 		return nil
 	}
+
 	return []protection.Finding{{
-		Kind: protection.KindLateTopics, Topics: left, For: guest.Names(waiting),
-		Text: "created on this cluster, so the next kagami reverse needs --topics",
+		Kind:   protection.KindLateTopics,
+		Topics: left,
+		For:    guest.Names(waiting),
+		Text:   "created on this cluster, so the next kagami reverse needs --topics",
 	}}
 }
 

@@ -95,6 +95,7 @@ func (r *run) inspect(ctx context.Context, a *feed.Inspect) error {
 	if err != nil {
 		return err
 	}
+
 	errs := make([]error, len(leaders))
 	parallel.For(len(leaders), parallelAdoptions, func(i int) {
 		read := func(offset int64, maxBytes int32) ([]byte, error) {
@@ -108,11 +109,12 @@ func (r *run) inspect(ctx context.Context, a *feed.Inspect) error {
 
 func (r *run) settleLogs(ctx context.Context, a *feed.SettleLogs) error {
 	if len(a.Abort) > 0 {
-		if _, err := guest.OnCoordinators(ctx, r.node, abortTxnsCall, messages.TransactionStateTopic,
-			a.Abort); err != nil {
+		_, err := guest.OnCoordinators(ctx, r.node, abortTxnsCall, messages.TransactionStateTopic, a.Abort)
+		if err != nil {
 			return err
 		}
 	}
+
 	requests := make([]settleRequest, len(a.Partitions))
 	for i, tp := range a.Partitions {
 		requests[i] = settleRequest{
@@ -123,6 +125,7 @@ func (r *run) settleLogs(ctx context.Context, a *feed.SettleLogs) error {
 			requests[i].End = a.Earlier[tp]
 		}
 	}
+
 	a.Ends = map[messages.TopicPartition]int64{}
 	for i, res := range guest.OnLeaders(ctx, r.node, settleCall, nil, requests) {
 		if res.Err != nil {
@@ -151,16 +154,19 @@ func settle(ctx context.Context, r *replica.Replica, _ *kraft.Cluster, req settl
 	if err := r.ConfirmWriteFence(ctx); err != nil {
 		return settled{}, err
 	}
+
 	// Read the transactions before the log end. If none is open, the end then includes their markers.
 	var state settled
 	for _, open := range r.Log().OpenTransactions() {
 		state.OpenProducers = append(state.OpenProducers, open.ProducerID)
 	}
+
 	state.End = r.Log().End()
 	if req.End > state.End {
 		return state, fmt.Errorf("%s has lost records on this cluster since it was copied; remove the return",
 			req.TopicPartition)
 	}
+
 	// Only transaction markers may follow req.End. They end transactions whose records this partition
 	// has rejected.
 	for offset := req.End; offset >= 0 && offset < state.End; {

@@ -30,6 +30,7 @@ func readReturnGroups(
 	for _, local := range topics {
 		b.Rewound[local.Name] = local.IsRewound()
 	}
+
 	theirs, err := readTargetGroups(ctx, cluster, true) // a return copies the offsets only once
 	if fetch.IsDenied(err) {
 		err = fmt.Errorf("%w: grant DESCRIBE on all groups", err)
@@ -37,6 +38,7 @@ func readReturnGroups(
 	if err != nil {
 		return b, fmt.Errorf("read the target's group offsets: %w", err)
 	}
+
 	b.Theirs = map[string]kraft.Group{}
 	for _, g := range theirs {
 		g.Offsets = slices.DeleteFunc(g.Offsets, func(o kraft.GroupOffset) bool {
@@ -70,6 +72,7 @@ func (r *run) planGroups(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	partitions := maps.Clone(t.Partitions)
 	for tp, end := range ends {
 		p := partitions[tp]
@@ -77,11 +80,13 @@ func (r *run) planGroups(
 		p.HasEnd = true
 		partitions[tp] = p
 	}
+
 	commits, kept := both.Merge(partitions)
 	if active := activeNames(commits); len(active) > 0 {
 		return nil, nil, fmt.Errorf("stop the consumers of these groups on the target, so that their offsets can be "+
 			"replaced: %s", messages.ShortList(active))
 	}
+
 	pending, err := r.conn.Cluster.PendingGroups(ctx, commits)
 	if err != nil {
 		return nil, nil, err
@@ -93,6 +98,7 @@ func (r *run) planGroups(
 		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they "+
 			"have consumed since: "+messages.ShortList(active))
 	}
+
 	if len(kept) > 0 {
 		notes = append(notes, plan.DescribeOwnOffsets(kept))
 	}
@@ -105,6 +111,7 @@ func (r *run) copyGroups(ctx context.Context, a *feed.CopyGroups) error {
 	if err != nil {
 		return err
 	}
+
 	view, _ := r.view.Snapshot()
 	var hosts []kraft.Replica
 	for tp := range a.Ends {
@@ -113,14 +120,17 @@ func (r *run) copyGroups(ctx context.Context, a *feed.CopyGroups) error {
 			hosts = append(hosts, now.ReplicaOn(now.ISR[at]))
 		}
 	}
+
 	starts, err := r.conn.Cluster.LogStarts(ctx, hosts)
 	if err != nil {
 		return err
 	}
+
 	t := r.stored()
 	if !t.Feeds() {
 		return errors.New("the return has been removed")
 	}
+
 	for _, g := range commits {
 		for i, o := range g.Offsets {
 			g.Offsets[i].TopicID = t.Named(o.Topic).TargetID
@@ -130,6 +140,7 @@ func (r *run) copyGroups(ctx context.Context, a *feed.CopyGroups) error {
 			}
 		}
 	}
+
 	isUnsupported := func(g kraft.Group) bool { return g.Share && !view.ShareGroups }
 	commit := &feed.Commit{Groups: slices.DeleteFunc(commits, isUnsupported)}
 	r.commit(ctx, commit)

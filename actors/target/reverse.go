@@ -38,6 +38,7 @@ func selectForReversal(image *metadata.Image, mirror string, topics []string) (a
 	if err != nil {
 		return nil, nil, err
 	}
+
 	all = locate.Mirror(image, mirror, nil)
 	selected = cycle.Positions{}
 	for _, t := range image.Topics() {
@@ -64,14 +65,17 @@ func (s *Service) chooseReversal(
 	if m == nil {
 		return report, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	}
+
 	all, selected, err := selectForReversal(image, m.Name, req.Reverse.Topics)
 	if err != nil {
 		return report, err
 	}
+
 	kind, names, err := cycle.ChooseReversal(all, selected, len(req.Reverse.Topics) > 0)
 	if err != nil {
 		return report, err
 	}
+
 	var topics []*metadata.Topic
 	for _, name := range names {
 		topics = append(topics, image.Topic(name))
@@ -107,6 +111,7 @@ func (s *Service) reverseAs(
 		Source: m.Configs[config.BootstrapServers],
 		Topics: guest.Names(topics),
 	}
+
 	report = messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode}
 	switch {
 	case kind == messages.ReversalSwap:
@@ -130,7 +135,8 @@ func (s *Service) reverseAs(
 	case kind == messages.ReversalMirror:
 		report.Refusals, report.Notes = judgeReturned(m, back, topics)
 		summary.Source = back.Address
-		if summary.Done = mayProceed(req, report.Verdict); summary.Done {
+		summary.Done = mayProceed(req, report.Verdict)
+		if summary.Done {
 			err = s.mirrorReturned(ctx, who, back, topics)
 		}
 	case !topics[0].IsMirrored() && !back.Feeds():
@@ -145,6 +151,7 @@ func (s *Service) reverseAs(
 		}
 		report, err = s.applyOptions(ctx, who, standing, req)
 	}
+
 	if summary.Source != "" && standing.Feeds() {
 		summary.Follower = standing.Address
 	}
@@ -196,6 +203,10 @@ func (s *Service) mirrorReturned(
 		return err
 	}
 	return s.node.Apply(ctx, who, messages.MirrorReturned{
-		Mirror: t.Mirror, ReturnID: t.ID, Principal: who.Principal, Topics: guest.Names(topics), LastEpochs: epochs,
+		Mirror:     t.Mirror,
+		ReturnID:   t.ID,
+		Principal:  who.Principal,
+		Topics:     guest.Names(topics),
+		LastEpochs: epochs,
 	}).Err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -76,28 +75,39 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 	t := r.first
 	r.started = r.node.Clock.Now()
 	r.stop = func() {}
-	if r.conn, r.broken = r.node.Connect(ctx, t.Target); r.broken != nil {
+	r.conn, r.broken = r.node.Connect(ctx, t.Target)
+	if r.broken != nil {
 		r.log.Error("cannot feed the target", zap.Error(r.broken))
 		return
 	}
+
 	r.log.Info("running the guest on this node", zap.String("target", t.Address),
 		zap.Int32("guest_broker_id", t.Guest.BrokerID))
 	r.view = kraft.NewClusterMetadata(r.conn.Controller, r.node.Clock, t.ClusterID)
 	r.broker = r.node.NewBroker(guest.BrokerConfig{
-		Identity: t.Guest, ClusterID: t.ClusterID, Directory: t.ID, Connection: r.conn, View: r.view, Partitions: r,
-		MayRegister: r.mayRegister, Log: r.log,
+		Identity:    t.Guest,
+		ClusterID:   t.ClusterID,
+		Directory:   t.ID,
+		Connection:  r.conn,
+		View:        r.view,
+		Partitions:  r,
+		MayRegister: r.mayRegister,
+		Log:         r.log,
 	})
+
 	ctx, cancel := context.WithCancel(ctx)
 	r.workers.Go(func() { r.view.Follow(ctx, func() {}) })
 	r.workers.Go(func() { r.conn.Cluster.UseRunningBrokers(ctx, r.view) })
 	for _, work := range append(workers, r.pollLogs) {
 		r.workers.Go(func() { work(ctx) })
 	}
+
 	execute := func(action feed.Action) { r.execute(ctx, action) }
 	kind := "target"
 	if t.Return != nil {
 		kind = "return"
 	}
+
 	props := actors.Props(r.node.Clock, r.log, func() actor.Actor { return &feedActor{run: r, execute: execute} })
 	pid := system.Root.SpawnPrefix(props, actors.Name(kind, t.Mirror))
 	r.stop = func() {
@@ -179,14 +189,17 @@ func (a *feedActor) decide(c actor.Context) {
 	if !d.Steady {
 		r.pace.noteActivity(in.Now)
 	}
+
 	r.broker.SetUnfenced(d.Unfenced)
 	if d.Serves {
 		r.broker.Notify()
 	}
-	if f, stalled := protection.Find(d.Status.Findings, protection.KindTargetStalled); stalled &&
-		!slices.ContainsFunc(before.Findings, func(old protection.Finding) bool { return old.Kind == f.Kind }) {
+	f, isStalled := protection.Find(d.Status.Findings, protection.KindTargetStalled)
+	_, wasStalled := protection.Find(before.Findings, protection.KindTargetStalled)
+	if isStalled && !wasStalled {
 		r.log.Warn("the target is not being fed", zap.Stringer("reason", f))
 	}
+
 	root := c.ActorSystem().Root
 	self := c.Self()
 	for _, action := range d.Actions {
@@ -211,8 +224,12 @@ func (r *run) input() feed.Input {
 	image := r.node.Store.Image()
 	state := r.broker.State()
 	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest{
-		Running: state.Running, Address: state.Address, Registration: state.Registration, RemovedAt: state.RemovedAt,
-		Problem: state.Problem, Rejection: state.Rejection,
+		Running:      state.Running,
+		Address:      state.Address,
+		Registration: state.Registration,
+		RemovedAt:    state.RemovedAt,
+		Problem:      state.Problem,
+		Rejection:    state.Rejection,
 	}}
 	in.Topics, in.Unready = r.job.Topics(image)
 	in.View, in.ViewAt = r.view.Snapshot()

@@ -34,13 +34,18 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	case read == nil || (r.throttle.Delay(stored.Throttle(), now) > 0 && !read.Final):
 		return resp.FollowerRead, err
 	}
+
 	invariant.Reached("target.serve.before")
 	// A follower rejects an append that is larger than a segment.
 	c, err := readCopy(ctx, r.node, resp.Read.Stored, guest.ReadRequest{
-		Offset: resp.Read.Offset, End: resp.Read.End, MaxBytes: min(req.MaxBytes, guest.SegmentBytesMin),
+		Offset:     resp.Read.Offset,
+		End:        resp.Read.End,
+		MaxBytes:   min(req.MaxBytes, guest.SegmentBytesMin),
 		AtLeastOne: req.AtLeastOne,
-		Reader:     resp.Read.Stored.Reader, Generation: &resp.Read.Generation,
+		Reader:     resp.Read.Stored.Reader,
+		Generation: &resp.Read.Generation,
 	})
+
 	r.mu.Lock()
 	current := r.feed.Served(resp.Read, c.last, err)
 	r.mu.Unlock()

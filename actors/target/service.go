@@ -90,18 +90,26 @@ type Service struct {
 // New starts a service, which runs until Close even if ctx is cancelled.
 func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
-	stop, err := s.node.Bus.Handle(logsCall.Route(guest.AsLeader(s.node, s.describeLog)),
-		syncedCall.Route(s.hasSyncedOffsets), syncsCall.Route(s.describeSyncs),
-		settleCall.Route(guest.AsLeader(s.node, settle)), sourceKindCall.Route(s.localSourceKind),
+	stop, err := s.node.Bus.Handle(
+		logsCall.Route(guest.AsLeader(s.node, s.describeLog)),
+		syncedCall.Route(s.hasSyncedOffsets),
+		syncsCall.Route(s.describeSyncs),
+		settleCall.Route(guest.AsLeader(s.node, settle)),
+		sourceKindCall.Route(s.localSourceKind),
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
-		hostStartsCall.Route(s.localHostStarts), resurveyCall.Route(s.requestSurvey),
+		hostStartsCall.Route(s.localHostStarts),
+		resurveyCall.Route(s.requestSurvey),
 		planSwitchoverCall.Route(guest.WhenApplied(s.node, s.localSwitchoverPlan)),
-		newsCall.Route(s.localNews), standbyCall.Route(s.localStandby), reportCall.Route(s.localReport),
-		ownTopicsCall.Route(s.localOwnTopics))
+		newsCall.Route(s.localNews),
+		standbyCall.Route(s.localStandby),
+		reportCall.Route(s.localReport),
+		ownTopicsCall.Route(s.localOwnTopics),
+	)
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var workers sync.WaitGroup
 	workers.Go(func() { s.supervise(ctx) })
@@ -109,11 +117,13 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	workers.Go(func() { s.watchUnwritten(ctx) })
 	workers.Go(func() { s.watchEnded(ctx) })
 	workers.Go(func() { s.watchPromotions(ctx) })
-	s.closers = []func(){stop, cancel, workers.Wait, s.node.Store.Subscribe(func(d metadata.Delta) {
+
+	unsubscribe := s.node.Store.Subscribe(func(d metadata.Delta) {
 		if d.Targets || d.Old.Offset() < 0 {
 			wakeup.Send(s.wake)
 		}
-	})}
+	})
+	s.closers = []func(){stop, cancel, workers.Wait, unsubscribe}
 	wakeup.Send(s.wake)
 	return s, nil
 }
@@ -169,16 +179,19 @@ func (s *Service) reconcile(ctx context.Context, image *metadata.Image, wanted [
 			runs[t.ID] = r
 		}
 	}
+
 	for id, r := range s.runs {
 		if runs[id] == nil {
 			r.stop()
 		}
 	}
+
 	for _, t := range wanted {
 		if runs[t.ID] == nil {
 			runs[t.ID] = s.startRun(ctx, t, image.Mirror(t.Mirror).Settings(t.Return != nil))
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.runs = runs
@@ -216,9 +229,11 @@ func (s *Service) Handle(
 	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
 		t = image.Return(req.Mirror)
 	}
+
 	if err := checkDecisions(req.Decisions); err != nil {
 		return none, err
 	}
+
 	switch {
 	case image.Mirror(req.Mirror) == nil:
 		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
@@ -232,10 +247,8 @@ func (s *Service) Handle(
 	case plans && req.Reverse != nil:
 		return s.chooseReversal(ctx, who, req)
 	case plans && isReversedSource(image, req):
-		return messages.TargetReport{Reversal: &messages.ReversalReport{
-			Source: req.Config[config.BootstrapServers],
-			Done:   true,
-		}}, nil
+		done := &messages.ReversalReport{Source: req.Config[config.BootstrapServers], Done: true}
+		return messages.TargetReport{Reversal: done}, nil
 	case plans && t.Feeds():
 		return s.replaceSettings(ctx, who, t, req)
 	case plans:
@@ -247,6 +260,7 @@ func (s *Service) Handle(
 	case req.Action == messages.TargetPlanSwitchover:
 		return s.planSwitchover(ctx, t, req.Decisions), nil
 	}
+
 	cmd, err := commandFor(t, req)
 	if cmd != nil {
 		err = s.node.Apply(ctx, who, cmd).Err
@@ -305,11 +319,13 @@ func (s *Service) reportOf(ctx context.Context, target messages.Target) messages
 			report.Problem = err.Error()
 		}
 	}
+
 	report.Target = t.Target
 	if t.Return != nil {
 		addStoredPartitions(&report, image, t)
 		return report
 	}
+
 	addMissingRecords(report.Partitions, image)
 	if t.Phase == messages.TargetRemoving || t.Abandoned {
 		for _, item := range feed.Leftovers(t) {
@@ -326,13 +342,17 @@ func (s *Service) reportOf(ctx context.Context, target messages.Target) messages
 func (s *Service) localReport(ctx context.Context, id string) (messages.TargetReport, error) {
 	r, err := s.runByID(id)
 	// The supervisor starts a new target shortly after it is stored.
-	for deadline := s.node.Clock.Now().Add(time.Second); err != nil && s.node.Clock.Now().Before(deadline) &&
-		s.node.Clock.Sleep(ctx, decideDelay) == nil; {
+	deadline := s.node.Clock.Now().Add(time.Second)
+	for err != nil && s.node.Clock.Now().Before(deadline) {
+		if s.node.Clock.Sleep(ctx, decideDelay) != nil {
+			break
+		}
 		r, err = s.runByID(id)
 	}
 	if err != nil {
 		return messages.TargetReport{}, err
 	}
+
 	report := messages.TargetReport{Node: s.node.Node, GuestAddress: r.broker.State().Address}
 	r.mu.Lock()
 	defer r.mu.Unlock()

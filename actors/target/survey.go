@@ -79,11 +79,13 @@ func (s *surveyor) readCluster(ctx context.Context, topics []string) {
 	if err != nil || d.ClusterID != s.first.ClusterID { // the logins or the feed report why
 		return
 	}
+
 	s.brokers = d.Brokers
 	if len(s.conn.Settings.Controllers) == 0 && len(d.Controllers) > 0 {
 		s.controllers = d.Controllers
 		s.conn.Controller.Learn(d.Controllers)
 	}
+
 	found, err := guest.SurveyCluster(ctx, s.conn.Cluster, d, topics)
 	if err == nil {
 		err = s.conn.SurveyControllerUser(ctx, found, topics)
@@ -99,6 +101,7 @@ func (s *surveyor) tryLogins(ctx context.Context) {
 	if s.view.CurrentAt(now.Add(-feed.ViewAgeMax)) {
 		active = s.conn.Controller.Address()
 	}
+
 	bootstrap := messages.ParseList(s.conn.Cluster.Address)
 	brokers := brokerListeners(bootstrap, s.brokers, s.view.Brokers())
 	listeners := slices.Concat(brokers, controllerListeners(s.controllers, active))
@@ -112,6 +115,7 @@ func (s *surveyor) tryLogins(ctx context.Context) {
 			listeners[i].Refused = fetch.IsLoginFailure(err)
 		}
 	})
+
 	plan.Continue(listeners, s.survey.Listeners, now.Sub(s.loginsAt))
 	s.survey.Listeners = listeners
 	s.loginsAt = now
@@ -125,12 +129,14 @@ func brokerListeners(bootstrap []string, listed []fetch.Broker, registered map[i
 			listeners = append(listeners, plan.Listener{Address: b.Address(), Role: plan.RunningBroker})
 		}
 	}
+
 	role := plan.Bootstrap
 	for _, b := range registered {
 		if !b.Live() && !b.Guest {
 			role = plan.DegradedBootstrap
 		}
 	}
+
 	for _, address := range bootstrap {
 		listeners = append(listeners, plan.Listener{Address: address, Role: role})
 	}
@@ -174,6 +180,7 @@ func (o *observations) addTo(status feed.Status, t *metadata.Target) feed.Status
 	if len(o.findings) == 0 {
 		return status
 	}
+
 	status.Findings = slices.Concat(o.findings.Status(), status.Findings)
 	stalled, problem := o.findings.Stalled(fedTopics(t))
 	if len(stalled) == 0 {
@@ -182,6 +189,7 @@ func (o *observations) addTo(status feed.Status, t *metadata.Target) feed.Status
 	if status.Problem != "" {
 		problem += "; besides, " + status.Problem
 	}
+
 	status.Problem = problem
 	status.Return.Ready = false
 	status.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(status.Stuck, stalled))))

@@ -49,10 +49,12 @@ func (ds destinations) checkUnwritten(ctx context.Context, locked bool) error {
 // lockUnwritten locks the topics if they have taken no writes and checkSource passes. Otherwise it leaves them
 // writable, even if ctx ends. It checks before it locks, because a lock makes running producers drop their records.
 func (ds destinations) lockUnwritten(ctx context.Context, checkSource func() error) (refusal, err error) {
-	if refusal = ds.checkUnwritten(ctx, false); refusal == nil {
+	refusal = ds.checkUnwritten(ctx, false)
+	if refusal == nil {
 		refusal = checkSource()
 		invariant.Reached("target.undoLock.before")
 	}
+
 	for i := 0; i < len(ds) && refusal == nil; i++ {
 		refusal = ds[i].lock(ctx)
 	}
@@ -63,6 +65,7 @@ func (ds destinations) lockUnwritten(ctx context.Context, checkSource func() err
 	if refusal == nil {
 		return nil, nil
 	}
+
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), guest.CallTimeout, messages.ErrTimedOut)
 	defer cancel()
 	for _, d := range slices.Backward(ds) { // the first lock stands for the others
@@ -81,10 +84,12 @@ func (s *Service) undo(
 	defer s.undoing.Unlock()
 	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(ctx), guest.PlanTimeout, messages.ErrTimedOut)
 	defer cancel()
+
 	topics, err := selectUndone(s.node.Store.Image(), req)
 	if err != nil || len(topics) == 0 {
 		return report, err
 	}
+
 	refusal, err := s.undoTopics(ctx, who, req, topics)
 	if err != nil {
 		return report, fmt.Errorf("%w: the topics may reject writes until you repeat the command: %w",
@@ -121,6 +126,7 @@ func (s *Service) undoTopics(
 	if refusal != nil {
 		return refusal, nil
 	}
+
 	ds := destinations{&localDestination{node: s.node, who: who, moves: here, fenced: moves{topics: topics}}}
 	if len(moved.topics) > 0 {
 		there, refusal := s.openTargetDestination(ctx, req.Mirror, moved)
@@ -130,6 +136,7 @@ func (s *Service) undoTopics(
 		defer there.Close()
 		ds = append(ds, there)
 	}
+
 	cmd := messages.UndoFailover{StoppedAt: map[string]int64{}}
 	for _, t := range topics {
 		cmd.StoppedAt[t.Name] = t.Stop.At
@@ -139,6 +146,7 @@ func (s *Service) undoTopics(
 		cmd.Start.Principal = who.Principal
 		return err
 	}
+
 	if req.Action == messages.TargetPlanUndo {
 		return cmp.Or(ds.checkUnwritten(ctx, false), checkSource()), nil
 	}

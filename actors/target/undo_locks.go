@@ -52,10 +52,13 @@ func (d *localDestination) changeFences(ctx context.Context, from string, change
 	for _, t := range d.fenced.unchanged(d.node.Store.Image()) {
 		if t.Configs[config.MirrorWriteFence] == from {
 			cmd.Resources = append(cmd.Resources, messages.ResourceChange{
-				Type: messages.ResourceTopic, Name: t.Name, Changes: []messages.ConfigChange{change},
+				Type:    messages.ResourceTopic,
+				Name:    t.Name,
+				Changes: []messages.ConfigChange{change},
 			})
 		}
 	}
+
 	if len(cmd.Resources) == 0 {
 		return nil
 	}
@@ -91,11 +94,13 @@ func (d *targetDestination) inspect(ctx context.Context) error {
 	if verdict, _ := plan.Report(d.Survey); !connected || len(verdict.Refusals) > 0 {
 		return errors.New(strings.Join(verdict.Refusals, "; "))
 	}
+
 	d.Guest = d.target.Guest
 	originals, err := d.readOriginals(ctx, d.topics)
 	if err != nil {
 		return err
 	}
+
 	for _, t := range d.topics {
 		c := d.newCandidate(t, originals[t.Name])
 		there, _ := d.View.Topic(t.Name)
@@ -110,6 +115,7 @@ func (d *targetDestination) findWritten(ctx context.Context, locked bool) (writt
 	if !locked {
 		return d.writtenOn(ctx, d.Cluster, nil)
 	}
+
 	isInEffect := false
 	for range lockAttempts {
 		var ends map[messages.TopicPartition]int64

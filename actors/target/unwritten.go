@@ -27,7 +27,8 @@ import (
 
 const (
 	// The status looks for writes every unwrittenInterval, or less often while over 1,000 partitions have none.
-	unwrittenInterval, unwrittenIntervalPerPartition = 2 * time.Second, 2 * time.Millisecond
+	unwrittenInterval             = 2 * time.Second
+	unwrittenIntervalPerPartition = 2 * time.Millisecond
 
 	writtenCall guest.LeaderCall[writtenRequest, bool] = "target.written"
 )
@@ -45,6 +46,7 @@ func (s *Service) readMoves(ctx context.Context, mirror string, topics []*metada
 	if err != nil {
 		return here, moved, err
 	}
+
 	here = moves{stops: stops}
 	moved = moves{stops: stops, target: s.node.Store.Image().Target(mirror)}
 	for _, tp := range partitionsOf(topics) {
@@ -52,6 +54,7 @@ func (s *Service) readMoves(ctx context.Context, mirror string, topics []*metada
 			return here, moved, fmt.Errorf("%s has not finished its stop; repeat kagami failover to wait for that", tp)
 		}
 	}
+
 	for _, t := range topics {
 		switch {
 		case t.Move.IsZero():
@@ -124,6 +127,7 @@ func (m moves) writtenOn(
 	if err != nil {
 		return nil, err
 	}
+
 	ends := cluster.EndOffsets(ctx, slices.Collect(maps.Values(described.Topics)))
 	hasRecords := func(t *metadata.Topic) (bool, error) {
 		if described.Topics[t.Name].ID != m.target.Topic(t).TargetID || len(ends[t.Name]) != len(t.Partitions) {
@@ -141,6 +145,7 @@ func (m moves) writtenOn(
 		}
 		return false, nil
 	}
+
 	found := make([]bool, len(m.topics))
 	errs := make([]error, len(m.topics))
 	parallel.For(len(m.topics), parallelAdoptions, func(i int) { found[i], errs[i] = hasRecords(m.topics[i]) })
@@ -191,6 +196,7 @@ func (s *Service) watchUnwritten(ctx context.Context) {
 		s.config.Targets.unwritten.Store(&unwritten)
 		interval = max(unwrittenInterval, time.Duration(partitions)*unwrittenIntervalPerPartition)
 	}
+
 	for _, w := range watches {
 		w.disconnect()
 	}
@@ -221,12 +227,14 @@ func (w *unwrittenWatch) find(ctx context.Context, image *metadata.Image) (unwri
 		w.disconnect()
 		return nil
 	}
+
 	limited, cancel := context.WithTimeoutCause(ctx, guest.CallTimeout, messages.ErrTimedOut)
 	defer cancel()
 	here, moved, err := w.service.readMoves(limited, w.mirror, topics)
 	if err != nil {
 		return nil
 	}
+
 	add := func(m moves, written []string, err error) {
 		for _, t := range m.topics {
 			if _, found := slices.BinarySearch(written, t.Name); found {
@@ -236,6 +244,7 @@ func (w *unwrittenWatch) find(ctx context.Context, image *metadata.Image) (unwri
 			}
 		}
 	}
+
 	written, err := here.writtenHere(limited, w.service.node, false)
 	add(here, written, err)
 	if len(moved.topics) > 0 && w.connect(ctx) == nil {

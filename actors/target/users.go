@@ -43,8 +43,10 @@ func describeMissing(missing []string, origin string) []protection.Finding {
 	}
 	text := "the target lacks SCRAM users of " + origin + ", whose credentials Kafka cannot import; create them there"
 	return []protection.Finding{{
-		Kind: protection.KindTargetUsers, Risk: true,
-		Text: text + ": " + messages.ListAtMost(missing, usersPerNote), GenericText: text,
+		Kind:        protection.KindTargetUsers,
+		Risk:        true,
+		Text:        text + ": " + messages.ListAtMost(missing, usersPerNote),
+		GenericText: text,
 		Fix: "Create them with kafka-configs.sh. If a user is not needed there, add it to the mirror config " +
 			config.MirrorUsersExclude + ".",
 	}}
@@ -68,6 +70,7 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 	if err != nil {
 		return nil, err
 	}
+
 	source, err := kraft.NewCluster(ctx, settings.Brokers, node.Log)
 	if err != nil {
 		return nil, err
@@ -83,21 +86,24 @@ func (c *userCheck) findNeeded(ctx context.Context, node *guest.Service, mirror 
 			return nil, err
 		}
 	}
+
 	excluded, err := messages.CompilePatterns(config.MirrorValues(settings.Brokers).List(config.MirrorUsersExclude))
 	if err != nil {
 		return nil, err
 	}
+
 	granted := map[string]bool{}
 	for _, a := range copiedGrants(image, mirror).ACLs {
 		if a.Permission == messages.ACLAllow && a.Type == messages.ACLTopic {
 			granted[strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)] = true
 		}
 	}
+
 	needed := mechanismsByUser{}
 	own := privilegedUsers(settings)
 	for u := range c.onSource {
-		if !slices.Contains(own, u.Name) && !excluded.Match(u.Name) &&
-			(len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]) {
+		mayUseTopics := len(granted) == 0 || granted[u.Name] || granted[messages.ACLWildcard]
+		if mayUseTopics && !slices.Contains(own, u.Name) && !excluded.Match(u.Name) {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)
 		}
 	}
@@ -119,15 +125,18 @@ func missingOn(ctx context.Context, cluster *kraft.Cluster, needed mechanismsByU
 	if len(needed) == 0 {
 		return nil, nil
 	}
+
 	theirs, err := cluster.ScramUsers(ctx)
 	if err != nil {
 		return nil, errors.New(kraft.Explain(err))
 	}
+
 	for name, mechanisms := range needed {
-		if !slices.ContainsFunc(mechanisms, func(m messages.ScramMechanism) bool {
+		isOnTarget := func(m messages.ScramMechanism) bool {
 			_, has := theirs[messages.CredentialSetting(name, m)]
 			return has
-		}) {
+		}
+		if !slices.ContainsFunc(mechanisms, isOnTarget) {
 			missing = append(missing, name)
 		}
 	}
@@ -150,6 +159,7 @@ func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)
 		}
 	}
+
 	missing, err := missingOn(ctx, r.conn.Cluster, needed)
 	if err != nil {
 		text := "the SCRAM users of Kagami and the target cannot be compared: " + err.Error()
