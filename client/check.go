@@ -105,8 +105,8 @@ func (c *Client) addStatusResults(ctx context.Context, mirror string, findings [
 	}
 	for i, f := range findings {
 		// The status says whether the mirror depends on a node or a broker that is down.
-		if f.Status == messages.CheckFailed && (f.Check == "nodes" || f.Check == "connection") &&
-			mirrors[0].Status != protection.AtRisk {
+		foundOneDown := f.Status == messages.CheckFailed && (f.Check == "nodes" || f.Check == "connection")
+		if foundOneDown && mirrors[0].Status != protection.AtRisk {
 			findings[i].Status = messages.CheckWarning
 		}
 	}

@@ -159,7 +159,8 @@ func (c *Client) DescribeClusterMirrors(
 	if len(d.Unreachable) == len(responses) {
 		return nil, fmt.Errorf("describe mirrors: no node responded: %w", d.Unreachable[0].Err)
 	}
-	if opts.IncludeStarting || len(meta.Brokers) > 1 || len(d.Unreachable) > 0 || hasLeaderlessPartition(meta) {
+	mayLackPartitions := len(meta.Brokers) > 1 || len(d.Unreachable) > 0
+	if opts.IncludeStarting || mayLackPartitions || hasLeaderlessPartition(meta) {
 		if err := d.addUnreportedPartitions(ctx, c, meta, names); err != nil {
 			return nil, err
 		}

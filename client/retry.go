@@ -23,7 +23,8 @@ func (c *Client) sendToAnyNode(ctx context.Context, req kmsg.Request) (resp kmsg
 		nodes := append(c.kgo.SeedBrokers(), c.kgo.DiscoveredBrokers()...)
 		resp, err = nodes[try%len(nodes)].Request(ctx, req)
 		last := try+1 >= max(sendTriesMin, len(nodes)+1)
-		if err == nil || ctx.Err() != nil || last || errors.Is(err, kgo.ErrClientClosed) {
+		givesUp := last || ctx.Err() != nil || errors.Is(err, kgo.ErrClientClosed)
+		if err == nil || givesUp {
 			return resp, resent, err
 		}
 		resent = resent || mayHaveArrived(err)
@@ -67,7 +68,8 @@ func (c *Client) clearErrorsCausedByResend(
 	}
 	for i, r := range results {
 		m, member := current[r.Topic]
-		if errors.Is(r.Err, goal.alreadyErr) && member && m.Mirror == goal.mirror && m.Desired == goal.desired {
+		isAtGoal := member && m.Mirror == goal.mirror && m.Desired == goal.desired
+		if errors.Is(r.Err, goal.alreadyErr) && isAtGoal {
 			results[i].Err = nil
 		}
 	}

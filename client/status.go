@@ -241,10 +241,11 @@ func (c *Client) recountTopics(ctx context.Context, listed []ListedMirror, descr
 func UnusedPattern(mirrors []MirrorStatus, topics *messages.Patterns) string {
 	for _, item := range topics.Items() {
 		one, _ := messages.CompilePatterns([]string{item}) // compiled before, as part of topics
-		if !slices.ContainsFunc(mirrors, func(m MirrorStatus) bool {
+		hasMatch := func(m MirrorStatus) bool {
 			returns := m.Return != nil && slices.ContainsFunc(m.Return.Topics, one.Match)
 			return returns || slices.ContainsFunc(m.Topics, func(t TopicStatus) bool { return one.Match(t.Name) })
-		}) {
+		}
+		if !slices.ContainsFunc(mirrors, hasMatch) {
 			return item
 		}
 	}

@@ -139,7 +139,8 @@ func searchDivergence(ctx context.Context, source sourceLog, local LocalLog, low
 		low = max(low, c.equalEnd)
 		switch {
 		case c.differsAt >= 0:
-			found.differsAt, high = c.differsAt, c.differsAt
+			found.differsAt = c.differsAt
+			high = c.differsAt
 		case c.equalEnd >= 0 || found.differsAt >= 0:
 			low = max(low, at+1)
 		default:
@@ -165,8 +166,10 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 	for {
 		a, sizeA, errA := peekHeader(ours, frameBytesMax)
 		b, sizeB, errB := peekHeader(theirs, frameBytesMax)
+		hasOurs := errA == nil && sizeA > 0
+		hasTheirs := errB == nil && sizeB > 0
 		switch {
-		case errA != nil || errB != nil || sizeA <= 0 || sizeB <= 0 || a.BaseOffset >= limit:
+		case !hasOurs || !hasTheirs || a.BaseOffset >= limit:
 			return c
 		case b.LastOffset() < a.BaseOffset-a.Hole():
 			theirs = theirs[sizeB:]
@@ -184,9 +187,12 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 // SameBeforeCompaction reports whether compaction can explain why two headers differ.
 // The log cleaner preserves a batch's offset range, leader epoch and producer fields.
 func SameBeforeCompaction(a, b batch.Header) bool {
-	return (wasRewrittenByCleaner(a) || wasRewrittenByCleaner(b)) &&
-		a.BaseOffset == b.BaseOffset && a.LastOffsetDelta == b.LastOffsetDelta && a.LeaderEpoch == b.LeaderEpoch &&
-		a.ProducerID == b.ProducerID && a.ProducerEpoch == b.ProducerEpoch && a.BaseSequence == b.BaseSequence
+	rewritten := wasRewrittenByCleaner(a) || wasRewrittenByCleaner(b)
+	samePosition := a.BaseOffset == b.BaseOffset && a.LastOffsetDelta == b.LastOffsetDelta &&
+		a.LeaderEpoch == b.LeaderEpoch
+	sameProducer := a.ProducerID == b.ProducerID && a.ProducerEpoch == b.ProducerEpoch &&
+		a.BaseSequence == b.BaseSequence
+	return rewritten && samePosition && sameProducer
 }
 
 // wasRewrittenByCleaner reports whether a log cleaner has changed the batch.

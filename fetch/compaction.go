@@ -120,7 +120,8 @@ func (p *partition) lastCaughtUpAt(
 	// two logs were last equal at that stop. So if the first fetched batch is from the stop, use its
 	// timestamp. Otherwise estimate the time from the last local batch.
 	h, _, _ := peekHeader(fetched, frameBytesMax)
-	if fromStop := h.BeginsJump() || (h.IsControl() && (!h.IsTransactional() || h.BaseOffset <= local.End)); !fromStop {
+	isStopMarker := h.IsControl() && (!h.IsTransactional() || h.BaseOffset <= local.End)
+	if fromStop := h.BeginsJump() || isStopMarker; !fromStop {
 		last, err := p.sink.ReadBatches(local.End-1, 1)
 		if err != nil {
 			return 0, false, fmt.Errorf("read the last batch of %s: %w", p.tp, err)
@@ -156,7 +157,8 @@ func (pr *processor) refreshDeleteRetention(ctx context.Context, p *partition) e
 	} else if millis < 0 {
 		millis = math.MaxInt64 // Redpanda keeps tombstones forever
 	}
-	p.deleteRetentionMillis, p.deleteRetentionExpiry = millis, pr.clock.Now().Add(deleteRetentionTTL)
+	p.deleteRetentionMillis = millis
+	p.deleteRetentionExpiry = pr.clock.Now().Add(deleteRetentionTTL)
 	return nil
 }
 

@@ -71,8 +71,10 @@ func (c *connection) roundTrip(ctx context.Context, call *fetchCall) {
 	call.plan.sent = c.clock.Now()
 	receivedBefore := c.received.Bytes()
 	call.resp, call.err = c.broker().Request(ctx, capFetchVersion(call.req, call.plan.byID))
-	call.wait, call.elapsed = c.latency.last(), c.clock.Now().Sub(call.plan.sent)
-	call.transfer, call.received = call.elapsed-call.wait, c.received.Bytes()-receivedBefore
+	call.wait = c.latency.last()
+	call.elapsed = c.clock.Now().Sub(call.plan.sent)
+	call.transfer = call.elapsed - call.wait
+	call.received = c.received.Bytes() - receivedBefore
 }
 
 // fetchOneBatch fetches at most one batch, outside the fetch session.
@@ -127,7 +129,8 @@ func (c *connection) takeReconnect() bool {
 // last checked for a restart or a different cluster id.
 func (c *connection) verified() bool {
 	dials := c.latency.dials.Load()
-	return c.failedRequests == 0 && dials == c.seenDials && (c.clusterID == "" || dials == c.checkedDials)
+	clusterIsChecked := c.clusterID == "" || dials == c.checkedDials
+	return c.failedRequests == 0 && dials == c.seenDials && clusterIsChecked
 }
 
 // verifyClusterID checks, after any new connection, that the broker still belongs to the source

@@ -159,8 +159,7 @@ func IsTransient(err error) bool {
 	if code, ok := errors.AsType[*CodeError](err); ok {
 		return kerr.IsRetriable(kerr.ErrorForCode(code.Code))
 	}
-	return IsConnection(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) ||
-		errors.Is(err, ErrClosed)
+	return IsConnection(err) || isAny(err, context.Canceled, context.DeadlineExceeded, ErrClosed)
 }
 
 // ConnectionError means that a request to the source received no response.

@@ -131,9 +131,10 @@ func isMergeable(b []byte, epoch int32) bool {
 func (q *queuedResponse) merge(later queuedResponse) bool {
 	a := &q.response
 	b := later.response
-	if !q.mergeable || !later.mergeable || q.next != later.offset || q.version != later.version ||
-		q.comparison != later.comparison ||
-		a.LogStart != b.LogStart || a.HighWatermark > b.HighWatermark || len(a.Batches) >= mergeBytesMax {
+	continues := q.next == later.offset && q.version == later.version && q.comparison == later.comparison
+	sourceOnlyGrew := a.LogStart == b.LogStart && a.HighWatermark <= b.HighWatermark
+	mergeable := q.mergeable && later.mergeable && len(a.Batches) < mergeBytesMax
+	if !mergeable || !continues || !sourceOnlyGrew {
 		return false
 	}
 	a.Batches = append(a.Batches, b.Batches...)

@@ -60,7 +60,8 @@ func (l *fetchLoop) fetchPipelined(ctx context.Context) (sent bool) {
 // should be sent now.
 func (l *fetchLoop) nextPipelinedCall() *fetchCall {
 	now := l.clock.Now()
-	if l.window.scale == 1 || now.Before(l.backoffUntil) || !l.conn.verified() || l.appendersSaturated() {
+	mayPipeline := l.window.scale != 1 && !now.Before(l.backoffUntil) && l.conn.verified()
+	if !mayPipeline || l.appendersSaturated() {
 		return nil
 	}
 	plan, ok := l.planner.pipelineShare(l.planner.planFetch(now, &l.session, &l.window))

@@ -101,7 +101,8 @@ func (pr *processor) appendBatches(ctx context.Context, p *partition, queued que
 	// A response without topic ids may belong to a recreated topic, so confirm the topic id before
 	// changing the log. A reconnect clears topicVerified. The flag is set before the confirmation
 	// rather than after it, so that a reconnect in between forces another confirmation.
-	if changesLog && queued.version <= fetchVersionByName && !p.topicVerified.Swap(true) && !pr.confirmTopic(ctx, p) {
+	needsConfirmation := changesLog && queued.version <= fetchVersionByName
+	if needsConfirmation && !p.topicVerified.Swap(true) && !pr.confirmTopic(ctx, p) {
 		p.topicVerified.Store(false)
 		return
 	}

@@ -104,7 +104,8 @@ func (pr *processor) appendAllowed(
 // there were any. They are fetched again later.
 func (pr *processor) holdRecords(p *partition, queued queuedResponse, d *Decision) bool {
 	if patterns := pr.gate.ProgressTopics(); patterns != p.held.patterns {
-		p.held.patterns, p.held.isProgress = patterns, patterns.Match(p.tp.Topic)
+		p.held.patterns = patterns
+		p.held.isProgress = patterns.Match(p.tp.Topic)
 	}
 	if !p.held.isProgress || d.Scan.Batches == 0 {
 		return false
@@ -177,8 +178,8 @@ func (l *fetchLoop) releasePurge(
 	ctx context.Context, p *partition, requested fetchEntry, version int16, e fetchTiming,
 ) {
 	wait := p.purgeWait.Load()
-	if wait == nil || l.cfg.Progress == nil || requested.refetchLast ||
-		wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
+	awaitsPurge := wait != nil && l.cfg.Progress != nil
+	if !awaitsPurge || requested.refetchLast || wait.at.After(l.cfg.Progress.PurgeHorizon(p.tp.Topic)) {
 		return
 	}
 	reply := PartitionResponse{
@@ -187,12 +188,8 @@ func (l *fetchLoop) releasePurge(
 		DivergingEpoch: messages.NoEpoch,
 		DivergingEnd:   messages.NoOffset,
 	}
-	if _, wake := p.enqueue(queuedResponse{
-		offset:      requested.position.offset,
-		response:    reply,
-		version:     version,
-		fetchTiming: e,
-	}, frameBytesMax); wake {
+	queued := queuedResponse{offset: requested.position.offset, response: reply, version: version, fetchTiming: e}
+	if _, wake := p.enqueue(queued, frameBytesMax); wake {
 		l.appenders.schedule(ctx, p)
 	}
 }

@@ -55,7 +55,9 @@ func (s *Source) ReadLogs(
 			req := requests[p.Leader.ID]
 			if req == nil {
 				req = kmsg.NewPtrFetchRequest()
-				req.ReplicaID, req.MaxBytes, requests[p.Leader.ID] = -1, readBytesMax, req
+				req.ReplicaID = -1
+				req.MaxBytes = readBytesMax
+				requests[p.Leader.ID] = req
 			}
 			if len(req.Topics) == 0 || req.Topics[len(req.Topics)-1].Topic != t.Name {
 				req.Topics = append(req.Topics, kmsg.FetchRequestTopic{Topic: t.Name})

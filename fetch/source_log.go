@@ -185,8 +185,8 @@ func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) 
 	}
 	if resp, ok := kresp.(*kmsg.FetchResponse); ok && len(resp.Topics) == 1 && len(resp.Topics[0].Partitions) == 1 {
 		got := resp.Topics[0].Partitions[0]
-		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 ||
-			(got.HighWatermark > offset && resp.ThrottleMillis == 0) {
+		servesOffset := got.HighWatermark > offset && resp.ThrottleMillis == 0
+		if got.ErrorCode != 0 || len(got.RecordBatches) > 0 || servesOffset {
 			return got.RecordBatches, codeError("Fetch of "+l.tp.String(), got.ErrorCode, nil)
 		}
 	}

@@ -199,7 +199,9 @@ func (s *Source) listOffsets(
 			req := requests[p.Leader.ID]
 			if req == nil {
 				req = kmsg.NewPtrListOffsetsRequest()
-				req.ReplicaID, req.IsolationLevel, requests[p.Leader.ID] = -1, isolation, req
+				req.ReplicaID = -1
+				req.IsolationLevel = isolation
+				requests[p.Leader.ID] = req
 			}
 			if len(req.Topics) == 0 || req.Topics[len(req.Topics)-1].Topic != t.Name {
 				req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: t.Name})
@@ -246,8 +248,9 @@ func readEndOffsets(resp *kmsg.ListOffsetsResponse, ends map[string][]int64, byT
 			if byTime && p.Offset == messages.NoOffset && resp.Version > 0 {
 				p.Offset = messages.SourceOffsetMax
 			}
-			if p.ErrorCode == 0 && p.Partition >= 0 && int(p.Partition) < len(topic) && p.Offset >= 0 &&
-				checkOffset("offset", p.Offset) == nil {
+			isKnownPartition := p.Partition >= 0 && int(p.Partition) < len(topic)
+			hasOffset := p.ErrorCode == 0 && p.Offset >= 0 && checkOffset("offset", p.Offset) == nil
+			if isKnownPartition && hasOffset {
 				topic[p.Partition] = p.Offset
 			}
 		}

@@ -95,6 +95,8 @@ func (w *workerStats) recordResponse(bytes int64) {
 
 func (w *workerStats) sample() WorkerSample {
 	s := w.labels
-	s.Requests, s.Bytes, s.Rate = w.requests.Load(), w.bytes.Load(), w.rate.Rate()
+	s.Requests = w.requests.Load()
+	s.Bytes = w.bytes.Load()
+	s.Rate = w.rate.Rate()
 	return s
 }

@@ -47,6 +47,7 @@ type windowSample struct {
 // full, took too long or appends are far behind. The scale does not grow while appends are the bottleneck,
 // because larger responses would only use memory.
 func (w *window) adjust(s windowSample) {
+	latencyDominates := s.wait >= highLatency && s.wait*latencyShare > s.elapsed
 	switch {
 	case !s.bounded, s.elapsed-s.wait > overlongResponse, s.backlog > max(AppendersBytes, 2*s.bytes),
 		s.backlog > int64(w.limit):
@@ -55,7 +56,7 @@ func (w *window) adjust(s windowSample) {
 	case w.scale > 1 && s.bytes > int64(w.limit/4*3):
 		// Keep the scale, because the response is near the size limit. A larger scale would only
 		// fill the response with fewer partitions, which means fewer concurrent appends.
-	case s.wait >= highLatency && s.wait*latencyShare > s.elapsed && w.scale < scaleMax && w.limit > 0:
+	case latencyDominates && w.scale < scaleMax && w.limit > 0:
 		w.scale *= 2
 	}
 }

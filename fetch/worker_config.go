@@ -128,8 +128,7 @@ func (c WorkerConfig) Validate() error {
 	check(c.Address != "", "no address for source broker %d", c.SourceBroker)
 	check(c.MaxWait >= 0, "max wait %s is negative", c.MaxWait)
 	check(c.Backoff >= 0, "backoff %s is negative", c.Backoff)
-	check(c.MaxBytes >= 0 && c.PartitionMaxBytes >= 0 && c.MinBytes >= 0 &&
-		c.WindowMaxBytes >= 0, "negative fetch sizes")
+	check(min(c.MaxBytes, c.PartitionMaxBytes, c.MinBytes, c.WindowMaxBytes) >= 0, "negative fetch sizes")
 	return errors.Join(errs...)
 }
 

@@ -265,10 +265,10 @@ func (d *declarationMerge) keepRecords() {
 		d.notef("%s is kept, because the default could delete records; declare 0 to turn the rewind window off",
 			config.MirrorRewind)
 	}
-	if slices.ContainsFunc(config.MirrorValues(d.stored).List(config.MirrorTopicPropertiesExclude),
-		func(key string) bool {
-			return config.ControlsCleanup(key) && !config.CopyExcluded(d.wanted, key)
-		}) {
+	wouldCopyCleanup := func(key string) bool {
+		return config.ControlsCleanup(key) && !config.CopyExcluded(d.wanted, key)
+	}
+	if slices.ContainsFunc(config.MirrorValues(d.stored).List(config.MirrorTopicPropertiesExclude), wouldCopyCleanup) {
 		d.kept[config.MirrorTopicPropertiesExclude] = true
 		d.notef(note, config.MirrorTopicPropertiesExclude)
 	}
@@ -281,8 +281,8 @@ func (d *declarationMerge) mergePatterns(stored messages.TopicPatterns) messages
 		slices.Equal(stored.Include, merged.Include)
 	d.kept[config.MirrorTopicsExclude] = d.kept[config.MirrorTopicsExclude] ||
 		slices.Equal(stored.Exclude, merged.Exclude)
-	d.wanted[config.MirrorTopicsInclude], d.wanted[config.MirrorTopicsExclude] = messages.FormatList(merged.Include),
-		messages.FormatList(merged.Exclude)
+	d.wanted[config.MirrorTopicsInclude] = messages.FormatList(merged.Include)
+	d.wanted[config.MirrorTopicsExclude] = messages.FormatList(merged.Exclude)
 	if len(kept) > 0 {
 		d.notef("%s stays excluded, because an operator stopped, retired or excluded it; "+
 			"kagami mirror start lifts that", strings.Join(kept, ", "))

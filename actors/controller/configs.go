@@ -131,7 +131,8 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 		if c.Name == "" {
 			return r, fmt.Errorf("%w: a client metrics subscription needs a name", messages.ErrInvalidRequest)
 		}
-		r.set, r.old = config.ClientMetrics(), p.img.ClientMetrics()[c.Name]
+		r.set = config.ClientMetrics()
+		r.old = p.img.ClientMetrics()[c.Name]
 	case messages.ResourceClusterMirror:
 		if err := p.checkMirroringEnabled(); err != nil {
 			return r, err
@@ -150,7 +151,8 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 			return r, fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs",
 				messages.ErrInvalidRequest)
 		}
-		r.set, r.old = config.Group(), p.img.GroupConfigs()[c.Name]
+		r.set = config.Group()
+		r.old = p.img.GroupConfigs()[c.Name]
 	case messages.ResourceBrokerLogger:
 		return r, fmt.Errorf("%w: log levels must be set on the node itself", messages.ErrInvalidRequest)
 	default:
@@ -190,9 +192,10 @@ func (r *resource) decrypt(ring *secrets.Ring, values map[string]string) {
 func (r *resource) checkUndecryptable(cmd messages.AlterConfigs) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(r.undecryptable)) {
-		if cmd.Internal || cmd.Replace || slices.ContainsFunc(r.change.Changes, func(ch messages.ConfigChange) bool {
+		changesSecret := func(ch messages.ConfigChange) bool {
 			return ch.Name == name
-		}) {
+		}
+		if cmd.Internal || cmd.Replace || slices.ContainsFunc(r.change.Changes, changesSecret) {
 			continue
 		}
 		id, _ := secrets.Sealed(r.undecryptable[name])
@@ -210,7 +213,8 @@ func (p *plan) brokerConfigs(name string) (map[string]string, error) {
 		return p.img.BrokerDefaultConfig(), nil
 	}
 	id, err := strconv.ParseInt(name, 10, 32)
-	if err != nil || id < 0 || strconv.FormatInt(id, 10) != name || p.img.Node(messages.NodeID(id)) == nil {
+	isNodeID := err == nil && id >= 0 && strconv.FormatInt(id, 10) == name
+	if !isNodeID || p.img.Node(messages.NodeID(id)) == nil {
 		return nil, fmt.Errorf("%w: no node %q; the name is a node id, or empty for all nodes",
 			messages.ErrInvalidRequest, name)
 	}

@@ -44,7 +44,8 @@ func (c *Controller) HandleBump(ctx context.Context, payload []byte) []byte {
 		rt := wire.NewBumpLeaderEpochsResponseTopicResult()
 		for _, p := range t.Partitions {
 			rp := wire.NewBumpLeaderEpochsResponsePartitionResult()
-			rp.PartitionIndex, rp.ErrorCode = p.PartitionIndex, actors.ErrorCode(out.Items[n].Err)
+			rp.PartitionIndex = p.PartitionIndex
+			rp.ErrorCode = actors.ErrorCode(out.Items[n].Err)
 			rt.TopicName = out.Items[n].Name
 			rt.Partitions = append(rt.Partitions, rp)
 			n++

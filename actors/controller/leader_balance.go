@@ -144,7 +144,10 @@ func (pl *placement) rebalance(t *metadata.Topic, n int32, part metadata.Partiti
 		}
 		evensTopic := topic[from]-topic[node] >= 2
 		evensClass := tooMany && topic[from] > topic[node] && all[from]-all[node] >= 2
-		if (evensTopic || evensClass) && (to == messages.NoNode || pl.loads.compareNodes(class, t.ID, node, to) < 0) {
+		if !evensTopic && !evensClass {
+			continue
+		}
+		if to == messages.NoNode || pl.loads.compareNodes(class, t.ID, node, to) < 0 {
 			to = node
 		}
 	}

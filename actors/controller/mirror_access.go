@@ -54,8 +54,9 @@ func (r resource) restrictMirrorChange(unprivileged string, updated map[string]s
 	importsUsers := config.MirrorValues(updated).Bool(config.MirrorUsersImport)
 	otherSource := len(redirecting) > 0 ||
 		(given(config.MirrorSourceClusterID) && changed(config.MirrorSourceClusterID))
-	if otherSource || changed(config.MirrorACLInclude) || changed(config.MirrorQuotasImport) ||
-		(importsUsers && changed(config.MirrorUsersExclude)) {
+	otherUsers := importsUsers && changed(config.MirrorUsersExclude)
+	otherImports := otherUsers || changed(config.MirrorACLInclude) || changed(config.MirrorQuotasImport)
+	if otherSource || otherImports {
 		updated[config.MirrorACLBlockedBy] = unprivileged
 	}
 	switch {

@@ -183,14 +183,16 @@ func (p *plan) storeStart(id messages.TopicID, requested messages.MirrorTopic, c
 	var start metadata.TopicStart
 	if t != nil { // a new topic has nothing to truncate, and no group offsets of its own
 		start = t.Start
-		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
+		start.Principal = c.Principal
+		start.OffsetsPending = p.img.Offset()
 	}
 	start.Forced = c.Force
 	start.AfterReturn = false
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}
-	if requested.ID.IsZero() && (t == nil || (t.Mirror == "" && len(t.Start.LastEpochs) == 0)) {
+	neverMirrored := t == nil || (t.Mirror == "" && len(t.Start.LastEpochs) == 0)
+	if requested.ID.IsZero() && neverMirrored {
 		// The local ID is not the source's, which may have none until it is upgraded. A metadata refresh
 		// stores the first one that the source reports.
 		start.SourceID = &messages.TopicID{}
@@ -323,8 +325,8 @@ func (s *desiredStates) set(topic string, d messages.Desired) {
 	if t != nil && t.Move != move {
 		s.plan.addRecords(metadata.TopicMoveRecord(t.ID, move))
 	}
-	if t != nil && d != messages.DesiredStopped &&
-		(t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone) {
+	wasUnmirrored := t != nil && (t.Desired == messages.DesiredStopped || t.Desired == messages.DesiredNone)
+	if wasUnmirrored && d != messages.DesiredStopped {
 		s.plan.setStop(t, messages.TopicStop{})
 		s.plan.deferConfigs(t)
 	}

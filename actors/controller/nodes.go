@@ -19,14 +19,16 @@ func (p *plan) registerNode(c messages.RegisterNode) error {
 			messages.ErrInvalidRequest, n.ID)
 	}
 	for _, e := range n.Endpoints {
-		if e.Listener == "" || e.Host == "" || e.Port <= 0 || e.Port > math.MaxUint16 {
+		hasPort := e.Port > 0 && e.Port <= math.MaxUint16
+		if e.Listener == "" || e.Host == "" || !hasPort {
 			return fmt.Errorf("%w: node %d: endpoint %s of listener %q is not a valid address",
 				messages.ErrInvalidRequest, n.ID, e.Host, e.Listener)
 		}
 	}
 	p.items = []messages.Item{{}}
-	if old := p.img.Node(n.ID); old != nil && old.Rack == n.Rack && old.Incarnation == n.Incarnation &&
-		slices.Equal(old.Endpoints, n.Endpoints) {
+	old := p.img.Node(n.ID)
+	sameIncarnation := old != nil && old.Incarnation == n.Incarnation
+	if sameIncarnation && old.Rack == n.Rack && slices.Equal(old.Endpoints, n.Endpoints) {
 		return nil
 	}
 	p.addRecords(metadata.NodeRecord(n))

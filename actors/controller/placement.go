@@ -139,8 +139,9 @@ func (pl *placement) nextPartitionChange(
 			return r
 		}
 	}
-	if preferred := part.Replicas[0]; preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred] &&
-		pl.rebalancesLeft > 0 {
+	preferred := part.Replicas[0]
+	canTakeOver := preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred]
+	if canTakeOver && pl.rebalancesLeft > 0 {
 		pl.rebalancesLeft--
 		r.Leader = int32(preferred)
 		return r

@@ -100,8 +100,8 @@ func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
 func (p *plan) removeAfterTarget(next *metadata.Target) {
 	for _, t := range p.img.TopicsOfMirror(next.Mirror) {
 		_, noted := p.img.Quarantined(t.Key(0))
-		if noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted &&
-			next.Topic(t).Name == "" {
+		awaitsRemoval := noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted
+		if awaitsRemoval && next.Topic(t).Name == "" {
 			p.removeTopic(t)
 		}
 	}

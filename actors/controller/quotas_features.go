@@ -51,7 +51,9 @@ func (p *plan) alterQuota(entry messages.QuotaEntry) error {
 			return err
 		}
 		old, had := existing[v.Key]
-		if (v.Value == nil && had) || (v.Value != nil && (!had || old != *v.Value)) {
+		removes := v.Value == nil && had
+		changes := v.Value != nil && (!had || old != *v.Value)
+		if removes || changes {
 			p.addRecords(metadata.QuotaRecord(e, v.Key, v.Value))
 		}
 	}

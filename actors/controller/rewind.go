@@ -29,8 +29,10 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 		restored := p.restoreConfigs(t, planned)
 		p.applyDeferredConfigs(restored)
 		stop := describeStop(c, jumps, restored)
-		stop.RewindTo, stop.Kept, stop.Consistent, stop.AcceptsLoss = c.Rewind.At, planned.Kept, planned.Kept,
-			c.Rewind.AcceptsLoss
+		stop.RewindTo = c.Rewind.At
+		stop.Kept = planned.Kept
+		stop.Consistent = planned.Kept
+		stop.AcceptsLoss = c.Rewind.AcceptsLoss
 		p.setStop(t, stop)
 	}
 	for _, requested := range c.Topics {

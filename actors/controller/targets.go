@@ -78,7 +78,8 @@ func (p *plan) reverseMirror(c messages.ReverseMirror) error {
 			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
 		}
 		start := former.StartAfterReversal(t, c.SourceIDs[name], c.Handovers[name])
-		start.Principal, start.OffsetsPending = c.Principal, p.img.Offset()
+		start.Principal = c.Principal
+		start.OffsetsPending = p.img.Offset()
 		if c.Next.Target.ID != "" {
 			start.Reversal.HandedOverBy = messages.TopicID{}
 		}

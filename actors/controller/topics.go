@@ -272,7 +272,8 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 			item.TopicID = t.ID
 			item.Err = fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
 		case checkNotFed(t) != nil && !p.mayLeaveAdoption(t):
-			item.TopicID, item.Err = t.ID, checkNotFed(t)
+			item.TopicID = t.ID
+			item.Err = checkNotFed(t)
 		default:
 			removed[t.ID] = true
 			item.Name = t.Name

@@ -88,7 +88,8 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 	}
 	// Measure the idle time only up to the start of the read. The end offsets are read first, so
 	// they may have changed unnoticed during the rest of a slow read.
-	a.last, a.quietFor = state, max(0, state.readAt.Sub(a.since))
+	a.last = state
+	a.quietFor = max(0, state.readAt.Sub(a.since))
 	maps.DeleteFunc(a.changed, func(_ string, at time.Time) bool { return now.Sub(at) >= quiet && at.Before(now) })
 	return slices.Sorted(maps.Keys(a.changed))
 }
@@ -185,10 +186,11 @@ func isExcused(p client.DescribedPartition, waived map[string]bool) bool {
 // operator acts.
 func findUncopied(m client.MirrorStatus) (problems []string) {
 	for _, f := range m.Findings {
-		if slices.Contains([]protection.Kind{
+		uncopied := []protection.Kind{
 			protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated,
 			protection.KindDeleted,
-		}, f.Kind) {
+		}
+		if slices.Contains(uncopied, f.Kind) {
 			problems = append(problems, strings.TrimSuffix(f.String()+
 				"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
 		}

@@ -289,7 +289,8 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 		report.Target = m.Target.Address
 		report.addWarnings(m)
 	case len(promoted) > 0:
-		report.Target, report.Here = m.Target.Address, mirroredTopics(without(m, promoted))
+		report.Target = m.Target.Address
+		report.Here = mirroredTopics(without(m, promoted))
 	}
 	report.addNotes(m, m)
 	op.announceRemaining(m)
@@ -327,9 +328,10 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 			m = now
 		}
 	}
-	if missing := slices.DeleteFunc(UnselectedPeers(m), func(topic string) bool {
+	isLeftAlone := func(topic string) bool {
 		return op.leftAlone[topic]
-	}); len(missing) > 0 {
+	}
+	if missing := slices.DeleteFunc(UnselectedPeers(m), isLeftAlone); len(missing) > 0 {
 		return nil, m, newError(ErrSplitsTransactions, missing,
 			"nothing was changed, because the selected topics share transactions with others. "+
 				"Add these to --topics, or pass --latest, after which exactly-once applications may repeat work:%s",
@@ -365,8 +367,8 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 	}
 	moves := op.findMoves(ctx, stopped)
 	for _, topic := range stopped {
-		awaited := isMoveTo(m.Target, moves[topic]) &&
-			(m.Target != nil || m.Situation.Name == protection.StatusUnknown) && !op.ToKagami
+		mayHaveTarget := m.Target != nil || m.Situation.Name == protection.StatusUnknown
+		awaited := isMoveTo(m.Target, moves[topic]) && mayHaveTarget && !op.ToKagami
 		switch {
 		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
 		case fences[topic] != "":

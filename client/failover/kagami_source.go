@@ -187,10 +187,8 @@ func (s *switchover) liftWriteFence(ctx context.Context) error {
 	if s.writeFenced == nil {
 		err = cmp.Or(err, lookupErr)
 	}
-	if err = cmp.Or(err, s.alterWriteFence(ctx, topics, kadm.AlterConfig{
-		Op:   kadm.DeleteConfig,
-		Name: config.MirrorWriteFence,
-	})); err != nil {
+	lift := kadm.AlterConfig{Op: kadm.DeleteConfig, Name: config.MirrorWriteFence}
+	if err = cmp.Or(err, s.alterWriteFence(ctx, topics, lift)); err != nil {
 		return fmt.Errorf("the source may still be fenced; delete the topic config %s there: %w",
 			config.MirrorWriteFence, err)
 	}
@@ -321,10 +319,12 @@ func (s *switchover) startReverse(
 // that a repeated run can create it with corrected settings. It returns name, or "" after a deletion.
 func discardUnusable(ctx context.Context, src *client.Client, name string) (string, error) {
 	mirrors, err := src.ListClusterMirrors(ctx)
-	if err == nil && slices.ContainsFunc(mirrors, func(m client.ListedMirror) bool {
+	isUnused := func(m client.ListedMirror) bool {
 		return m.Name == name && m.SourceClusterID == "" && m.TopicCount == 0
-	}) {
-		name, err = "", src.DeleteClusterMirror(ctx, name)
+	}
+	if err == nil && slices.ContainsFunc(mirrors, isUnused) {
+		err = src.DeleteClusterMirror(ctx, name)
+		name = ""
 	}
 	if err != nil {
 		return "", fmt.Errorf("replace the reverse mirror on the source: %w", err)

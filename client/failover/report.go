@@ -144,7 +144,8 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 	} else {
 		t.RolledBack += p.Stop.RolledBack
 	}
-	if p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged || t.Missing < 0 {
+	lossIsUnknown := p.Stop == nil || p.Stop.Lag < 0 || p.Protection.Damaged
+	if lossIsUnknown || t.Missing < 0 {
 		t.Missing = -1
 		t.MissingAfter = time.Time{}
 		return
@@ -256,9 +257,10 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 			f.Text, _, _ = strings.Cut(f.Text, ";")
 			f.Fix = ""
 		}
-		if warns && !slices.ContainsFunc(r.Warnings, func(known protection.Finding) bool {
+		isSame := func(known protection.Finding) bool {
 			return known.String() == f.String()
-		}) {
+		}
+		if warns && !slices.ContainsFunc(r.Warnings, isSame) {
 			r.Warnings = append(r.Warnings, f)
 		}
 	}

@@ -31,7 +31,8 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		}
 	}
 	for _, f := range m.Findings {
-		if f.Risk && f.Kind.Retirable() && f.Kind != protection.KindStopped && f.Kind != protection.KindDeleted {
+		isStoppedOrDeleted := f.Kind == protection.KindStopped || f.Kind == protection.KindDeleted
+		if f.Risk && f.Kind.Retirable() && !isStoppedOrDeleted {
 			others = append(others, f.Topics...)
 		}
 	}

@@ -173,7 +173,8 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 			t.Missing = -1
 			t.MissingAfter = time.Time{}
 		} else if ok && (r.DryRun || slices.Contains(r.Consistent, t.Name)) {
-			t.Missing, t.MissingAfter = 0, time.UnixMilli(planned.CompleteAt).UTC()
+			t.Missing = 0
+			t.MissingAfter = time.UnixMilli(planned.CompleteAt).UTC()
 		}
 		if ok && r.DryRun {
 			t.RolledBack = planned.Removed

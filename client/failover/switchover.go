@@ -316,8 +316,9 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	for _, topic := range stopped {
 		local := here[topic]
 		id := messages.TopicID(there[topic].ID)
+		isRecreated := !id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID
 		switch {
-		case !there.Has(topic) || (!id.IsZero() && !local.SourceID.IsZero() && id != local.SourceID):
+		case !there.Has(topic) || isRecreated:
 			gone = append(gone, topic)
 			if !local.Retired && !s.leftAlone[topic] && s.isDeleted(ctx, topic) {
 				s.deleted = append(s.deleted, topic)
@@ -329,9 +330,10 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 		}
 	}
 	m = s.leaveAlone(m, gone...)
-	if rest := slices.DeleteFunc(topicNames(m), func(topic string) bool {
+	isAccepted := func(topic string) bool {
 		return slices.Contains(accepted, topic)
-	}); len(rest) > 0 {
+	}
+	if rest := slices.DeleteFunc(topicNames(m), isAccepted); len(rest) > 0 {
 		m = s.leaveAlone(m, accepted...)
 	}
 	if len(s.leftAlone) > 0 {
@@ -423,8 +425,8 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		// not blocked for long. If the mirror picks up a new topic, a later iteration blocks that
 		// one too.
 		behind := isBehind(m, waived) || len(standbyBlockers(m)) > 0
-		if topics := mirroredTopics(m); err == nil && s.canWriteFence && !behind &&
-			!slices.Equal(topics, s.writeFenced) {
+		readyToFence := err == nil && s.canWriteFence && !behind
+		if topics := mirroredTopics(m); readyToFence && !slices.Equal(topics, s.writeFenced) {
 			s.writeFenced = topics
 			watch = activity{}
 			if _, err := s.setWriteFence(ctx, topics); err != nil {

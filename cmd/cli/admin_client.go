@@ -50,7 +50,8 @@ func (o *adminOptions) registerFlags(cmd *cobra.Command, meaning string) {
 func (o *adminOptions) connect(cmd *cobra.Command) (*adminClient, error) {
 	c, err := newAdminClient(*o)
 	user := os.Getenv(config.Variable(config.AdminUser))
-	if err == nil && c.credentials == nil && user != "" && !cmd.Flag("admin").Changed {
+	lacksCredentials := err == nil && c.credentials == nil
+	if lacksCredentials && user != "" && !cmd.Flag("admin").Changed {
 		c.credentials = url.UserPassword(user, strings.TrimSpace(os.Getenv(config.Variable(config.AdminPassword))))
 	}
 	return c, err

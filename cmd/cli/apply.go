@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -112,8 +111,8 @@ func (m declaredMirror) applyTarget(
 	wall := clock.Wall{}
 	for deadline := wall.Now().Add(topicsPatience); ; {
 		outcome, err := mirrorfile.ApplyTarget(ctx, handle, *m.target, dryRun)
-		if !errors.Is(err, kerr.UnknownTopicOrPartition) || dryRun || wall.Now().After(deadline) ||
-			wall.Sleep(ctx, time.Second) != nil {
+		awaitsTopics := errors.Is(err, kerr.UnknownTopicOrPartition) && !dryRun
+		if !awaitsTopics || wall.Now().After(deadline) || wall.Sleep(ctx, time.Second) != nil {
 			return outcome, err
 		}
 	}
@@ -145,9 +144,8 @@ func selectionNotes(
 	defer cancel()
 	findings, _ := c.CheckMirrorSource(ctx, check)
 	for _, f := range findings {
-		if slices.Contains([]protection.Kind{
-			protection.KindMissing, protection.KindUnusedPattern, protection.KindDenied,
-		}, protection.Kind(f.Kind)) {
+		kind := protection.Kind(f.Kind)
+		if kind == protection.KindMissing || kind == protection.KindUnusedPattern || kind == protection.KindDenied {
 			notes = append(notes, f.Message)
 		}
 	}

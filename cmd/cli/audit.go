@@ -30,7 +30,9 @@ func auditCommand() *cobra.Command {
 				return err
 			}
 		}
-		o.Out, o.Err, o.JSON = cmd.OutOrStdout(), cmd.ErrOrStderr(), *asJSON
+		o.Out = cmd.OutOrStdout()
+		o.Err = cmd.ErrOrStderr()
+		o.JSON = *asJSON
 		if o.Data == "" || fs.Changed("bootstrap-server") { // --data overrides the environment
 			o.Bootstrap = conn.bootstrap
 		}

@@ -82,8 +82,9 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 	conn := addConnectionFlags(cmd)
 	asJSON := addJSONFlag(cmd)
 	o := addMirrorOptions(cmd, "source", "`HOST:PORT` of a source to test")
-	cmd.Flag("mirror").Usage, cmd.Flag("mirror").DefValue, o.name = "`NAME` of the mirror; "+
-		"required if the cluster has several and no source is given", "", ""
+	cmd.Flag("mirror").Usage = "`NAME` of the mirror; required if the cluster has several and no source is given"
+	cmd.Flag("mirror").DefValue = ""
+	o.name = ""
 	fromEnvironment(cmd, "mirror")
 	addShowAllFlag(cmd)
 	addTimeoutFlag(cmd, 2*time.Minute)
@@ -112,7 +113,8 @@ and nothing is changed. The exit code is 1 if a check fails or could not run.`,
 			return err
 		}
 		for i, f := range findings {
-			findings[i].Message, findings[i].Fix = completeCommands(cmd, f.Message), completeCommands(cmd, f.Fix)
+			findings[i].Message = completeCommands(cmd, f.Message)
+			findings[i].Fix = completeCommands(cmd, f.Fix)
 		}
 		passed := !slices.ContainsFunc(findings, func(f client.Finding) bool {
 			return f.Status == messages.CheckFailed || f.Status == messages.CheckNotRun

@@ -36,7 +36,8 @@ func recoverCommand() *cobra.Command {
 		defer cl.Close()
 		return electUnclean(cmd.Context(), kadm.NewClient(cl), *execute, cmd.OutOrStdout(),
 			func(name string, p int32) bool {
-				return *topic == "" || (name == *topic && (p == *partition || !fs.Changed("partition")))
+				partitionMatches := p == *partition || !fs.Changed("partition")
+				return *topic == "" || (name == *topic && partitionMatches)
 			})
 	}
 	return cmd

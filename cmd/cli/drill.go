@@ -93,7 +93,9 @@ func (d *drillRun) run(cmd *cobra.Command, args []string) (err error) {
 	defer cl.Close()
 	meter := progress.New(stderr)
 	core, _ := newLogCore(node.Config{LogLevel: zap.ErrorLevel}, stderr)
-	d.Standby, d.Log, d.Progress = client.Wrap(cl), zap.New(core), func(task string, left int64) {
+	d.Standby = client.Wrap(cl)
+	d.Log = zap.New(core)
+	d.Progress = func(task string, left int64) {
 		meter.Show(task, left, "offset")
 	}
 	c, err := drill.Prepare(ctx, d.Options)
@@ -197,7 +199,8 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 	}
 	child := exec.CommandContext(ctx, args[0], args[1:]...)
 	child.Env = append(os.Environ(), "KAGAMI_BOOTSTRAP_SERVER="+c.Address())
-	child.Stdout, child.Stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
+	child.Stdout = cmd.OutOrStdout()
+	child.Stderr = cmd.ErrOrStderr()
 	// Reading a terminal would suspend the group.
 	if in, ok := cmd.InOrStdin().(*os.File); !ok || !progress.IsTerminal(in) {
 		child.Stdin = cmd.InOrStdin()
@@ -206,10 +209,11 @@ func exercise(cmd *cobra.Command, c *drill.Copy, args []string) (result string, 
 	defer guard.Close()
 	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: guard.Group()}
 	signalGroup := func(s syscall.Signal) error { return syscall.Kill(-cmp.Or(guard.Group(), child.Process.Pid), s) }
-	child.Cancel, child.WaitDelay = func() error {
+	child.Cancel = func() error {
 		deadline.Pause(ctx) // for good, because the drill only ends from here on
 		return signalGroup(syscall.SIGTERM)
-	}, drillGrace
+	}
+	child.WaitDelay = drillGrace
 	err := child.Run()
 	if child.Process != nil { // processes that the command has left running would outlive the copy
 		_ = signalGroup(syscall.SIGKILL)

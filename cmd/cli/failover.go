@@ -198,9 +198,10 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 		copiedLoss = fmt.Sprintf(format, timefmt.Time(time.UnixMilli(copiedAt)))
 	}
 	outcome := "Exactly-once applications stay exact."
-	if slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
+	threatensExactness := func(f protection.Finding) bool {
 		return f.Kind.AffectsWork() || f.Kind == protection.KindNoPoint
-	}) {
+	}
+	if slices.ContainsFunc(m.Findings, threatensExactness) {
 		outcome = "Some applications may not be exact; see above."
 	}
 	chosen := map[bool]string{latest: " (chosen)"}
@@ -447,7 +448,8 @@ func addFailoverFlags(
 		}
 		defer cl.Close()
 		meter := progress.New(cmd.ErrOrStderr())
-		o.Topics, o.Progress = messages.ParseList(*topics), func(e failover.Event) {
+		o.Topics = messages.ParseList(*topics)
+		o.Progress = func(e failover.Event) {
 			if e.Kind != failover.Notice {
 				meter.Show(e.Text, e.Remaining,
 					map[failover.EventKind]string{failover.Copying: "offset", failover.Stopping: "partition"}[e.Kind])

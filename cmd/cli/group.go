@@ -169,9 +169,10 @@ func warnOfMovedTopics(cmd *cobra.Command, cl *kgo.Client, lags []groupLag) {
 	ctx, cancel := context.WithTimeoutCause(cmd.Context(), 5*time.Second, messages.ErrTimedOut)
 	defer cancel()
 	listed, _ := client.Wrap(cl).ListMirrorTopics(ctx, topics) // Apache Kafka has no such request
-	if moved := slices.DeleteFunc(topics, func(name string) bool {
+	isHere := func(name string) bool {
 		return listed[name].MovedTo == ""
-	}); len(moved) > 0 {
+	}
+	if moved := slices.DeleteFunc(topics, isHere); len(moved) > 0 {
 		printf(cmd.ErrOrStderr(),
 			"Warning: these topics have moved to a target, so their offsets here are those of the handover. "+
 				"Repeat the command with the target's address, which kagami status shows: %s\n",

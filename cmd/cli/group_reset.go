@@ -107,10 +107,11 @@ func groupResetCommand(conn *connection) *cobra.Command {
 // noteMirrored warns if the offsets of a source will replace the changed ones.
 func (r *groupReset) noteMirrored(ctx context.Context, cl *kgo.Client, changes []offsetChange) []string {
 	members, _ := client.Wrap(cl).MirrorTopics(ctx)
-	if !slices.ContainsFunc(changes, func(c offsetChange) bool {
+	isMirrored := func(c offsetChange) bool {
 		m, mirrored := members[c.Topic]
 		return mirrored && m.Desired != messages.DesiredStopped
-	}) {
+	}
+	if !slices.ContainsFunc(changes, isMirrored) {
 		return nil
 	}
 	return []string{
@@ -150,7 +151,8 @@ func (r *groupReset) print(w io.Writer, changes []offsetChange, executed, asJSON
 func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offsetChange, _ error) {
 	offset, offsetErr := strconv.ParseUint(r.to, 10, 63)
 	at, timeErr := timefmt.Parse(r.to, time.Now())
-	if r.to != "earliest" && r.to != "latest" && offsetErr != nil && timeErr != nil {
+	isKeyword := r.to == "earliest" || r.to == "latest"
+	if !isKeyword && offsetErr != nil && timeErr != nil {
 		return nil, errors.New("--to must be earliest, latest, an offset, or a time such as 14:05, " +
 			"20m (ago) or 2026-03-01T12:00:00Z; --as-of uses the group's earlier offsets instead")
 	}
@@ -181,7 +183,9 @@ func (r *groupReset) plan(ctx context.Context, cl *kgo.Client) (changes []offset
 		}
 		if offsetErr == nil {
 			c.New = int64(offset)
-			if start, end := target.At, ends[c.Topic][c.Partition].Offset; c.New < start || c.New > end {
+			start := target.At
+			end := ends[c.Topic][c.Partition].Offset
+			if c.New < start || c.New > end {
 				return nil, fmt.Errorf("%s-%d has the offsets %d to %d; "+
 					"choose one of them, or other partitions with --topic and --partition",
 					c.Topic, c.Partition, start, end)

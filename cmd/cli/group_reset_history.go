@@ -104,7 +104,9 @@ func (r *groupReset) planAsOf(
 				c.metadata = o.Metadata
 			}
 		}
-		if (c.Old < 0 && c.New < 0) || (len(r.partitions) > 0 && !slices.Contains(r.partitions, c.Partition)) {
+		hasOffset := c.Old >= 0 || c.New >= 0
+		isSelected := len(r.partitions) == 0 || slices.Contains(r.partitions, c.Partition)
+		if !hasOffset || !isSelected {
 			continue
 		}
 		if end := ends[c.Topic][c.Partition].Offset; c.New > end {

@@ -108,8 +108,8 @@ func runQuarantine(ctx context.Context, c *client.Client, o quarantineOptions, s
 	}
 	// Damaged entries make only list and drop fail. A successful restore must not report failure,
 	// because the user might run it again and duplicate the records.
-	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 &&
-		(o.action == "list" || o.action == "drop") {
+	failsOnDamage := o.action == "list" || o.action == "drop"
+	if err = o.run(ctx, c, q, stdout, stderr); err == nil && len(q.Damaged) > 0 && failsOnDamage {
 		return errors.New("damaged entries remain on disk")
 	}
 	return err

@@ -70,7 +70,8 @@ func newQuota(entity kadm.ClientQuotaEntity, key string, value float64) quota {
 	q := quota{Entity: map[string]*string{}, Key: key, Value: value}
 	var parts []string
 	for _, c := range entity {
-		q.Entity[c.Type], parts = c.Name, append(parts, c.String())
+		q.Entity[c.Type] = c.Name
+		parts = append(parts, c.String())
 	}
 	slices.Sort(parts)
 	q.label = strings.Join(parts, ",")

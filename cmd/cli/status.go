@@ -60,10 +60,11 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 		defer cl.Close()
 		show := func(ctx context.Context, w io.Writer) ([]client.MirrorStatus, error) {
 			var mirrors []client.MirrorStatus
-			if err := deadline.Run(ctx, statusTimeout, func(ctx context.Context) (err error) {
+			read := func(ctx context.Context) (err error) {
 				mirrors, err = client.Wrap(cl).Status(ctx, *mirror, patterns)
 				return err
-			}); err != nil {
+			}
+			if err := deadline.Run(ctx, statusTimeout, read); err != nil {
 				return nil, err
 			}
 			return mirrors, printStatus(w, mirrors, *asJSON, conn, status.Options{Advise: true, All: showsAll(cmd)})
@@ -109,9 +110,10 @@ func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *
 // statusResult returns err if it is not nil. Otherwise it returns exit code 1 if any mirror is not
 // protected, and nil if all are.
 func statusResult(mirrors []client.MirrorStatus, err error) error {
-	if err == nil && slices.ContainsFunc(mirrors, func(m client.MirrorStatus) bool {
+	isUnprotected := func(m client.MirrorStatus) bool {
 		return m.Status != protection.Protected
-	}) {
+	}
+	if err == nil && slices.ContainsFunc(mirrors, isUnprotected) {
 		return exitError(exitFailed)
 	}
 	return err

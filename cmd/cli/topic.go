@@ -97,7 +97,8 @@ func topicListCommand(conn *connection) *cobra.Command {
 			r := row{Topic: t.Topic, Partitions: len(t.Partitions), Replicas: t.Partitions.NumReplicas()}
 			mirror := "-"
 			if m, ok := members[t.Topic]; ok {
-				r.Mirror, r.Desired = m.Mirror, m.Desired.String()
+				r.Mirror = m.Mirror
+				r.Desired = m.Desired.String()
 				mirror = fmt.Sprintf("%s (%s)", r.Mirror, r.Desired)
 			}
 			rows = append(rows, r)
@@ -131,8 +132,9 @@ func topicCreateCommand(conn *connection) *cobra.Command {
 			configs[key] = &value
 		}
 		created, err := kadm.NewClient(cl).CreateTopic(cmd.Context(), *partitions, *replicas, configs, args[0])
-		if (*partitions == -1 && errors.Is(err, kerr.InvalidPartitions)) ||
-			(*replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor)) {
+		needsPartitions := *partitions == -1 && errors.Is(err, kerr.InvalidPartitions)
+		needsReplicas := *replicas == -1 && errors.Is(err, kerr.InvalidReplicationFactor)
+		if needsPartitions || needsReplicas {
 			created.ErrMessage += " Give both --partitions and --replicas; Kafka before 2.4 has no defaults for them."
 		}
 		if err != nil {

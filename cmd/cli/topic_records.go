@@ -169,7 +169,8 @@ group's offsets. The command ends at the current end of the topic, unless --foll
 			return err
 		}
 		defer cl.Close()
-		c.topic, c.print = args[0], func(r *kgo.Record) error {
+		c.topic = args[0]
+		c.print = func(r *kgo.Record) error {
 			if *asJSON {
 				return printJSON(cmd.OutOrStdout(), recordJSON(r))
 			}
@@ -191,7 +192,9 @@ func (c consumer) run(ctx context.Context, cl *kgo.Client) error {
 	printed := 0
 	next := kadm.Offsets{}
 	finished := func() bool {
-		return err != nil || (c.limit > 0 && printed == c.limit) || (c.limit == 0 && !c.follow && len(pending) == 0)
+		reachedLimit := c.limit > 0 && printed == c.limit
+		reachedEnd := c.limit == 0 && !c.follow && len(pending) == 0
+		return err != nil || reachedLimit || reachedEnd
 	}
 	for !finished() && ctx.Err() == nil {
 		var fetches kgo.Fetches

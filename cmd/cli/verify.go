@@ -33,7 +33,9 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		if o.Mirror, err = conn.chooseMirror(cmd.Context(), o.Mirror); err != nil {
 			return err
 		}
-		o.Bootstrap, o.CommandConfig, o.JSON = conn.bootstrap, conn.commandConfig, *asJSON
+		o.Bootstrap = conn.bootstrap
+		o.CommandConfig = conn.commandConfig
+		o.JSON = *asJSON
 		o.All = showsAll(cmd)
 		o.Notes = cmd.ErrOrStderr()
 		if progress.IsTerminal(cmd.ErrOrStderr()) {

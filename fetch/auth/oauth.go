@@ -75,8 +75,9 @@ func parseEndpoint(text string) (string, error) {
 		return "", nil
 	}
 	u, err := url.Parse(text)
+	hasHost := err == nil && u.Host != "" && u.Hostname() != ""
 	switch {
-	case err != nil || u.Host == "" || u.Hostname() == "" || (u.Scheme != "https" && u.Scheme != "http"):
+	case !hasHost || (u.Scheme != "https" && u.Scheme != "http"):
 		// Omit err: it quotes the URL, which may contain a password.
 		return "", invalidConfigError(keyTokenEndpoint, "must have the form https://host[:port]/path")
 	case u.User != nil:
@@ -108,9 +109,10 @@ func (c *Config) parseOAuth(endpoint string, options map[string]string) []error 
 		if !is {
 			continue
 		}
-		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, func(r rune) bool {
+		isUnprintable := func(r rune) bool {
 			return (r < ' ' && r != '\t') || r > '~'
-		}) {
+		}
+		if !extensionName.MatchString(name) || name == "auth" || strings.ContainsFunc(value, isUnprintable) {
 			errs = append(errs, invalidConfigError(keyJAAS,
 				"an extension name must consist of letters and must not be \"auth\", "+
 					"and its value must be printable ASCII"))
@@ -162,8 +164,9 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 		return oauth.Auth{}, context.Cause(ctx)
 	}
 	now := t.clock.Now()
-	if refused := t.rejected.Swap(nil); refused != nil && t.cached != nil && t.cached.AccessToken == *refused &&
-		now.Sub(t.requestedAt) >= tokenRetryInterval {
+	refused := t.rejected.Swap(nil)
+	cachedIsRefused := refused != nil && t.cached != nil && t.cached.AccessToken == *refused
+	if cachedIsRefused && now.Sub(t.requestedAt) >= tokenRetryInterval {
 		t.cached = nil
 	}
 	switch valid := t.cached != nil && now.Before(t.cached.Expiry); {
@@ -187,7 +190,8 @@ func (t *tokenSource) currentToken(ctx context.Context) (oauth.Auth, error) {
 	case err == nil && next.Expiry.IsZero():
 		return oauth.Auth{Token: next.AccessToken, Extensions: t.extensions}, nil
 	case err == nil:
-		t.cached, t.renewAt = next, now.Add(next.Expiry.Sub(now)*tokenRefreshTenths/10)
+		t.cached = next
+		t.renewAt = now.Add(next.Expiry.Sub(now) * tokenRefreshTenths / 10)
 	case t.cached == nil || !now.Before(t.cached.Expiry):
 		return oauth.Auth{}, t.lastErr
 	default:

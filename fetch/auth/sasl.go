@@ -39,9 +39,9 @@ func (c *Config) parseSASL(configs map[string]string, use bool) []error {
 		return []error{invalidConfigError(keyMechanism, "%q is not supported; %s", mechanism, mechanisms)}
 	}
 	for _, key := range []string{keyClientCallback, keyLoginCallback, keyLoginClass} {
-		builtIn := (key == keyLoginCallback && mechanism == "OAUTHBEARER" &&
-			slices.Contains(tokenHandlers, configs[key])) ||
-			(key == keyClientCallback && mechanism == config.MechanismIAM && valueOr(configs, key, "") == iamHandler)
+		isOAuth := key == keyLoginCallback && mechanism == "OAUTHBEARER" && slices.Contains(tokenHandlers, configs[key])
+		isIAM := key == keyClientCallback && mechanism == config.MechanismIAM && valueOr(configs, key, "") == iamHandler
+		builtIn := isOAuth || isIAM
 		if configs[key] != "" && use && !builtIn {
 			c.unusable = invalidConfigError(key,
 				"Java classes are not supported; remove this config and put the credentials in %s", keyJAAS)

@@ -298,7 +298,8 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 	}
 	d.Guest.Listener = strings.ToUpper(cmp.Or(configs["inter.broker.listener.name"],
 		configs["security.inter.broker.protocol"]))
-	d.Guest.Protocol, d.ControllerProtocol = protocolOf(d.Guest.Listener), protocolOf(controllerListeners[0])
+	d.Guest.Protocol = protocolOf(d.Guest.Listener)
+	d.ControllerProtocol = protocolOf(controllerListeners[0])
 	if strings.HasPrefix(d.Guest.Protocol, "SASL") {
 		d.Guest.Mechanism = configs["sasl.mechanism.inter.broker.protocol"]
 	}

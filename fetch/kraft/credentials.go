@@ -130,8 +130,8 @@ func sourceController(
 	if mirror[ControllerPrefix+protocol] == "" {
 		ours := cmp.Or(mirror[protocol], "PLAINTEXT")
 		theirs := d.ControllerProtocol
-		if !strings.HasSuffix(theirs, "SSL") && theirs != ours &&
-			(theirs != "PLAINTEXT" || strings.HasSuffix(ours, "SSL")) {
+		exposesMore := theirs != ours && (theirs != "PLAINTEXT" || strings.HasSuffix(ours, "SSL"))
+		if !strings.HasSuffix(theirs, "SSL") && exposesMore {
 			return nil, fmt.Errorf("credentials would travel to and from the source's controllers without TLS, "+
 				"unlike %s=%s; set %s%s=%s to allow that", protocol, ours, ControllerPrefix, protocol, theirs)
 		}

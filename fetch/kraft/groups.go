@@ -268,9 +268,10 @@ func (c *Cluster) PendingGroups(ctx context.Context, groups []Group) (pending []
 			if failed := fetched[name].Err; failed != nil && !fetch.IsUnknownGroup(failed) {
 				err = cmp.Or(err, fmt.Errorf("read the offsets of group %s on the target: %w", name, failed))
 			}
-			if slices.ContainsFunc(byName[name].Offsets, func(o GroupOffset) bool {
+			isUnstable := func(o GroupOffset) bool {
 				return errors.Is(fetched[name].Fetched[o.Topic][o.Partition].Err, kerr.UnstableOffsetCommit)
-			}) {
+			}
+			if slices.ContainsFunc(byName[name].Offsets, isUnstable) {
 				pending = append(pending, name)
 			}
 		}

@@ -116,7 +116,8 @@ func (m *Metadata) poll(ctx context.Context, waitMillis int32) (hint string, _ e
 		TopicPartition: messages.TopicPartition{Topic: messages.ClusterMetadataTopic},
 		TopicID:        messages.TopicID{15: 1},
 	}, m.next, metadataFetchBytes)
-	topic.Partitions[0].CurrentLeaderEpoch, topic.Partitions[0].LastFetchedEpoch = m.leaderEpoch, m.lastEpoch
+	topic.Partitions[0].CurrentLeaderEpoch = m.leaderEpoch
+	topic.Partitions[0].LastFetchedEpoch = m.lastEpoch
 	req := kmsg.NewPtrFetchRequest()
 	req.MaxWaitMillis = waitMillis
 	req.MaxBytes = metadataFetchBytes
@@ -189,7 +190,10 @@ func (m *Metadata) applyCommitted(batches []byte, highWatermark int64, sent time
 		if err := m.image.applyBatch(h, first); err != nil {
 			return err
 		}
-		batches, m.offset, m.next, m.lastEpoch = rest, h.LastOffset(), h.LastOffset()+1, h.LeaderEpoch
+		batches = rest
+		m.offset = h.LastOffset()
+		m.next = h.LastOffset() + 1
+		m.lastEpoch = h.LeaderEpoch
 	}
 	if highWatermark > 0 && m.next >= highWatermark {
 		m.current = sent

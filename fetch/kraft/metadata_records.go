@@ -311,9 +311,16 @@ func (i *image) setConfig(r *recordReader) {
 
 func (i *image) addPartition(r *recordReader) {
 	var p Partition
-	p.Partition, p.TopicID = r.Int32(), r.Uuid()
-	p.Replicas, p.ISR, p.Removing, p.Adding = r.int32s(), r.int32s(), r.int32s(), r.int32s()
-	p.Topic, p.Leader, p.LeaderEpoch, p.PartitionEpoch = i.names[p.TopicID], r.Int32(), r.Int32(), r.Int32()
+	p.Partition = r.Int32()
+	p.TopicID = r.Uuid()
+	p.Replicas = r.int32s()
+	p.ISR = r.int32s()
+	p.Removing = r.int32s()
+	p.Adding = r.int32s()
+	p.Topic = i.names[p.TopicID]
+	p.Leader = r.Int32()
+	p.LeaderEpoch = r.Int32()
+	p.PartitionEpoch = r.Int32()
 	if r.version >= 1 {
 		r.Span(16 * int(max(0, r.CompactArrayLen()))) // Directories
 	}

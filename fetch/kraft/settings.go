@@ -126,8 +126,8 @@ func ParseSettings(given, mirror map[string]string) (Settings, error) {
 	// Only the mirror may name further addresses, for the same reason.
 	delete(s.Brokers, config.MirrorSourceBrokers)
 	if learned := mirror[config.MirrorSourceBrokers]; learned != "" && given[config.BootstrapServers] == "" {
-		s.Brokers[config.MirrorSourceBrokers], s.Brokers[config.MirrorSourceClusterID] = learned,
-			mirror[config.MirrorSourceClusterID]
+		s.Brokers[config.MirrorSourceBrokers] = learned
+		s.Brokers[config.MirrorSourceClusterID] = mirror[config.MirrorSourceClusterID]
 	}
 	s.Controller = maps.Clone(s.Brokers)
 	maps.Copy(s.Controller, overrides)

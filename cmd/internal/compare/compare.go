@@ -116,8 +116,9 @@ func Run(ctx context.Context, source, dest *Side, topics []Topic, opts Options) 
 			row, err := comparePartition(ctx, source, dest, t, p, opts)
 			// Under load, the source moves on while the copy is read.
 			target, copying := targets[messages.TopicPartition{Topic: t.Name, Partition: p}]
-			if trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd; err == nil && row.Equal() &&
-				row.SourceEnd != row.DestEnd && !trailing {
+			trailing := copying && target <= row.DestEnd && row.DestEnd < row.SourceEnd
+			endsDiffer := row.SourceEnd != row.DestEnd && !trailing
+			if err == nil && row.Equal() && endsDiffer {
 				row.Difference = fmt.Sprintf("log end offset is %d on the source, %d on the destination",
 					row.SourceEnd, row.DestEnd)
 			}

@@ -41,7 +41,8 @@ func Run(ctx context.Context, timeout time.Duration, f func(context.Context) err
 	if timeout == 0 {
 		return f(ctx)
 	}
-	l.timer, l.due = time.NewTimer(timeout), time.Now().Add(timeout)
+	l.timer = time.NewTimer(timeout)
+	l.due = time.Now().Add(timeout)
 	defer l.timer.Stop()
 	done := make(chan error, 1)
 	go func() { done <- f(ctx) }()

@@ -59,7 +59,8 @@ func Run(ctx context.Context, o Options, stdout, stderr io.Writer) error {
 		return fmt.Errorf("create the demo directory: %w", err)
 	}
 	d := &demo{out: stdout, dir: dir, topics: loadTopics, Options: o}
-	if !o.Live && !o.Rewind && (o.SourceBootstrap == "" || o.SourceCommand != "") { // the demo kills the source
+	ownsSource := o.SourceBootstrap == "" || o.SourceCommand != ""
+	if !o.Live && !o.Rewind && ownsSource { // the demo kills the source
 		d.topics = slices.Concat(loadTopics, []string{accountsTopic})
 	}
 	defer func() {
@@ -260,10 +261,8 @@ func (d *demo) failover(ctx context.Context) error {
 	began := time.Now()
 	bounded, cancel := context.WithTimeoutCause(ctx, time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	if _, err := failover.Failover(bounded, d.clientB.mirrors, failover.Options{
-		Mirror: mirrorName,
-		Topics: d.topics,
-	}); err != nil {
+	options := failover.Options{Mirror: mirrorName, Topics: d.topics}
+	if _, err := failover.Failover(bounded, d.clientB.mirrors, options); err != nil {
 		return fmt.Errorf("fail over: %w", err)
 	}
 	offset, err := produceOne(ctx, d.destinationAddrs(), d.topics[0], "first write after the failover")
@@ -300,11 +299,12 @@ func (d *demo) restartSource(ctx context.Context) error {
 	}
 	var before int64
 	// Kafka elects the partitions' leaders shortly after it begins to serve requests.
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	hasLeaders := func() (bool, string, error) {
 		var err error
 		before, err = d.clientA.sumEndOffsets(ctx, d.topics)
 		return err == nil, fmt.Sprint(err), nil
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, hasLeaders); err != nil {
 		return fmt.Errorf("list end offsets on A: %w", err)
 	}
 	target, err := d.clientB.countRecords(ctx, d.topics)
@@ -326,10 +326,11 @@ func (d *demo) failback(ctx context.Context) error {
 	if err := createAndStartMirror(ctx, d.clientA, d.clientB, d.destinationAddrs(), d.topics); err != nil {
 		return err
 	}
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	hasFailedBack := func() (bool, string, error) {
 		now, err := d.clientA.sumEndOffsets(ctx, d.topics)
 		return now == target, fmt.Sprintf("A is at %d of %d", now, target), err
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, hasFailedBack); err != nil {
 		return fmt.Errorf("failback: %w", err)
 	}
 	desc, err := d.clientA.mirrors.DescribeClusterMirrors(ctx, []string{mirrorName}, client.DescribeOptions{})
@@ -357,14 +358,15 @@ func (d *demo) compareFailback(ctx context.Context) error {
 // compareMirror waits until destination B has caught up and verifies that it is an exact copy of
 // source A.
 func (d *demo) compareMirror(ctx context.Context) error {
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	hasCaughtUp := func() (bool, string, error) {
 		src, err := d.clientA.sumEndOffsets(ctx, d.topics)
 		if err != nil {
 			return false, "", err
 		}
 		dst, err := d.clientB.sumEndOffsets(ctx, d.topics)
 		return src == dst, fmt.Sprintf("B is at %d of %d", dst, src), err
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, hasCaughtUp); err != nil {
 		return fmt.Errorf("catch up: %w", err)
 	}
 	if err := d.compare(ctx, d.destinationAddrs()); err != nil {
@@ -375,13 +377,8 @@ func (d *demo) compareMirror(ctx context.Context) error {
 }
 
 func (d *demo) compare(ctx context.Context, bootstrap string) error {
-	if err := verify.Run(ctx, verify.Options{
-		Mirror:    mirrorName,
-		Bootstrap: bootstrap,
-		Topics:    ".*",
-		Deep:      true,
-		Notes:     d.out,
-	}, d.out); err != nil {
+	options := verify.Options{Mirror: mirrorName, Bootstrap: bootstrap, Topics: ".*", Deep: true, Notes: d.out}
+	if err := verify.Run(ctx, options, d.out); err != nil {
 		return fmt.Errorf("compare source and destination: %w", err)
 	}
 	return nil
@@ -396,7 +393,7 @@ func createAndStartMirror(ctx context.Context, dst, src *clusterClient, bootstra
 	}
 	meta := map[string]client.TopicMetadata{}
 	// A new topic takes a moment to appear in a broker's metadata.
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	showsAllTopics := func() (bool, string, error) {
 		details, err := src.admin.ListTopics(ctx, topics...)
 		if err != nil {
 			return false, "", fmt.Errorf("list topics of the source: %w", err)
@@ -408,7 +405,8 @@ func createAndStartMirror(ctx context.Context, dst, src *clusterClient, bootstra
 			}
 		}
 		return len(meta) == len(topics), fmt.Sprintf("the source shows %d of %d topics", len(meta), len(topics)), nil
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, showsAllTopics); err != nil {
 		return err
 	}
 	results, err := dst.mirrors.StartMirrorTopics(ctx, mirrorName, topics, client.StartOptions{TopicMetadata: meta})

@@ -120,16 +120,18 @@ func (d *demo) checkQuarantined(ctx context.Context, offset int64) error {
 		if e.Reason != messages.RemovalTargetTail {
 			continue
 		}
-		if err := d.clientB.mirrors.ExportQuarantine(ctx, e, client.ReadCommitted, func(r *kgo.Record) error {
+		save := func(r *kgo.Record) error {
 			saved = append(saved, r)
 			return nil
-		}); err != nil {
+		}
+		if err := d.clientB.mirrors.ExportQuarantine(ctx, e, client.ReadCommitted, save); err != nil {
 			return err
 		}
 	}
-	if !slices.ContainsFunc(saved, func(r *kgo.Record) bool {
+	isLateWrite := func(r *kgo.Record) bool {
 		return r.Offset == offset && string(r.Value) == lateWrite
-	}) {
+	}
+	if !slices.ContainsFunc(saved, isLateWrite) {
 		return fmt.Errorf("the late write at offset %d is missing", offset)
 	}
 	d.logf("   B's quarantine holds the %s of %s-0 that only A had, including the late write.",

@@ -88,10 +88,11 @@ func (d *demo) makeMistakes(ctx context.Context) error {
 	if err := d.produceOrders(ctx, badOrders, "bad"); err != nil {
 		return fmt.Errorf("produce to A: %w", err)
 	}
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	hasCaughtUp := func() (bool, string, error) {
 		copied, err := d.clientB.sumEndOffsets(ctx, d.topics)
 		return copied == end, fmt.Sprintf("B is at %d of %d", copied, end), err
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, hasCaughtUp); err != nil {
 		return fmt.Errorf("catch up: %w", err)
 	}
 	committed := d.clientA.admin.CommitAllOffsets(ctx, rewindGroup, firstPartitionAt(end))

@@ -51,7 +51,7 @@ func (d *demo) awaitTarget(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := waitFor(ctx, time.Minute, func() (bool, string, error) {
+	isReady := func() (bool, string, error) {
 		status, err := d.clientB.mirrors.Status(ctx, mirrorName, topics)
 		if err != nil {
 			return false, "", err
@@ -62,7 +62,8 @@ func (d *demo) awaitTarget(ctx context.Context) error {
 		}
 		hasStandby := m.Target.Fed() || d.TargetBootstrap == ""
 		return hasStandby && m.Status == protection.Protected, m.Reason, nil
-	}); err != nil {
+	}
+	if err := waitFor(ctx, time.Minute, isReady); err != nil {
 		return fmt.Errorf("wait for the target: %w", err)
 	}
 	return nil
@@ -73,10 +74,8 @@ func (d *demo) failOverToTarget(ctx context.Context) error {
 	began := time.Now()
 	ctx, cancel := context.WithTimeoutCause(ctx, 2*time.Minute, messages.ErrTimedOut)
 	defer cancel()
-	if _, err := failover.Failover(ctx, d.clientB.mirrors, failover.Options{
-		Mirror: mirrorName,
-		Topics: d.topics,
-	}); err != nil {
+	options := failover.Options{Mirror: mirrorName, Topics: d.topics}
+	if _, err := failover.Failover(ctx, d.clientB.mirrors, options); err != nil {
 		return fmt.Errorf("fail over: %w", err)
 	}
 	d.logf("4. Failed over to C in %d ms.", time.Since(began).Milliseconds())

@@ -50,7 +50,8 @@ func (d *demo) startTransfers(ctx context.Context) (stop func(), _ error) {
 	go func() {
 		defer close(done)
 		// The transfers end with an error when A is killed.
-		for n, pace := 1, time.Tick(burstInterval); transfer(ctx, cl, n) == nil; n++ {
+		pace := time.Tick(burstInterval)
+		for n := 1; transfer(ctx, cl, n) == nil; n++ {
 			<-pace
 		}
 	}()

@@ -78,7 +78,8 @@ func (c *Copy) copyAndFailOver(ctx context.Context) (err error) {
 // check returns the configs of the temporary mirror, unless it could not copy the topics.
 func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, error) {
 	configs := maps.Clone(c.options.Connection)
-	configs[config.MirrorTopicsExclude], configs[config.MirrorUsersImport] = "", fmt.Sprint(c.settings.usesSASL())
+	configs[config.MirrorTopicsExclude] = ""
+	configs[config.MirrorUsersImport] = fmt.Sprint(c.settings.usesSASL())
 	// The defaults serve if the operator may not read the mirror's configs.
 	own, _ := c.options.Standby.MirrorConfigs(ctx, c.Report.Standby.Name)
 	for _, key := range []string{config.MirrorProgressTopics, config.MirrorOffsetJumpTopics} {
@@ -225,9 +226,10 @@ func (c *Copy) missingMetadata(ctx context.Context, m client.MirrorStatus, users
 		return "", err
 	}
 	for _, p := range c.Report.Standby.Points {
-		if !slices.ContainsFunc(m.Points, func(own protection.Point) bool {
+		hasSameTopics := func(own protection.Point) bool {
 			return slices.Contains(own.Topics, p.Topics[0])
-		}) {
+		}
+		if !slices.ContainsFunc(m.Points, hasSameTopics) {
 			return "the consistent point", nil
 		}
 	}

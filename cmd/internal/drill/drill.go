@@ -227,11 +227,14 @@ func (c *Copy) Failed() <-chan error { return c.node.Failed() }
 // [Unused] if they did nothing.
 func (c *Copy) Finish(ctx context.Context, result string, elapsed time.Duration) error {
 	r := &c.Report
-	r.Result, r.Ended, r.RecoveryTimeMillis = result, time.Now().UTC().Truncate(time.Second), -1
+	r.Result = result
+	r.Ended = time.Now().UTC().Truncate(time.Second)
+	r.RecoveryTimeMillis = -1
 	traffic := c.node.Traffic() // the node has been restarted since the drill itself used it
 	r.RecordsProduced = traffic.MessagesIn
 	r.BytesFetched = traffic.BytesOut
-	r.Groups, r.Users = []string{}, append([]string{}, c.node.Principals(c.settings.listener)...)
+	r.Groups = []string{}
+	r.Users = append([]string{}, c.node.Principals(c.settings.listener)...)
 	offsets, err := c.readOffsets(ctx)
 	for _, group := range slices.Sorted(maps.Keys(offsets)) {
 		changed := false

@@ -76,11 +76,12 @@ func (o *ACLOptions) Filter() (selects func(messages.ACL) bool, narrowed bool, _
 		if a.Permission == messages.ACLDeny {
 			principals, hosts = *o.deny, *o.denyHosts
 		}
-		if (sides > 0 && len(principals)+len(hosts) == 0) || !within(principals, a.Principal) ||
-			!within(hosts, a.Host) {
+		selectsOtherSide := sides > 0 && len(principals)+len(hosts) == 0
+		if selectsOtherSide || !within(principals, a.Principal) || !within(hosts, a.Host) {
 			return false
 		}
-		if (len(o.ops) > 0 || *o.producer || *o.consumer) && !slices.Contains(o.operationsOn(a.Type), a.Operation) {
+		selectsOperations := len(o.ops) > 0 || *o.producer || *o.consumer
+		if selectsOperations && !slices.Contains(o.operationsOn(a.Type), a.Operation) {
 			return false
 		}
 		if len(o.resources) == 0 {

@@ -60,7 +60,8 @@ func loadClientProperties(file string) (map[string]string, error) {
 	props, err := LoadConnection(file)
 	user := props["sasl.username"]
 	password := props["sasl.password"]
-	if err != nil || user == "" || password == "" || props[config.SASLJAAS] != "" {
+	needsJAAS := user != "" && password != "" && props[config.SASLJAAS] == ""
+	if err != nil || !needsJAAS {
 		return props, err
 	}
 	mechanism := cmp.Or(props["sasl.mechanism"], props["sasl.mechanisms"], "PLAIN")
@@ -69,8 +70,8 @@ func loadClientProperties(file string) (map[string]string, error) {
 		module = "scram.ScramLoginModule"
 	}
 	escape := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace
-	props["sasl.mechanism"], props["security.protocol"] = mechanism,
-		strings.ToUpper(cmp.Or(props["security.protocol"], "PLAINTEXT"))
+	props["sasl.mechanism"] = mechanism
+	props["security.protocol"] = strings.ToUpper(cmp.Or(props["security.protocol"], "PLAINTEXT"))
 	props[config.SASLJAAS] = "org.apache.kafka.common.security." + module + ` required username="` + escape(user) +
 		`" password="` + escape(password) + `";`
 	for _, key := range []string{"sasl.username", "sasl.password", "sasl.mechanisms"} {

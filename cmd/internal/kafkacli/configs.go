@@ -164,14 +164,19 @@ func (t *configsTool) checkEntity() error {
 	for _, e := range entities() {
 		if slices.Contains(*t.entityTypes, e.typ) {
 			found = append(found, e)
-			t.name, t.isDefault = *t.entityName, *t.entityDefault
+			t.name = *t.entityName
+			t.isDefault = *t.entityDefault
 		}
 		if t.Changed(e.short) {
 			found = append(found, e)
 			t.name = *t.named[e.short]
 		}
-		if (e.short == "broker" && *t.brokerDefaults) || (e.short == "client" && *t.clientDefaults) ||
-			(e.short == "user" && *t.userDefaults) {
+		wantsDefaults := map[string]bool{
+			"broker": *t.brokerDefaults,
+			"client": *t.clientDefaults,
+			"user":   *t.userDefaults,
+		}
+		if wantsDefaults[e.short] {
 			found = append(found, e)
 			t.isDefault = true
 		}

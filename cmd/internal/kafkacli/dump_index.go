@@ -163,7 +163,8 @@ func (t *dumpTool) dumpProducers(file string) error {
 		return err
 	}
 	be := binary.BigEndian
-	if len(b) < head || be.Uint16(b) != 1 || (len(b)-head)%entry != 0 || (len(b)-head)/entry != int(be.Uint32(b[6:])) {
+	hasHeader := len(b) >= head && be.Uint16(b) == 1
+	if !hasHeader || (len(b)-head)%entry != 0 || (len(b)-head)/entry != int(be.Uint32(b[6:])) {
 		t.errf("%s is not a version 1 producer snapshot\n", file)
 		return nil
 	}

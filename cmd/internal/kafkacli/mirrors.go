@@ -151,6 +151,7 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 			n++
 		}
 	}
+	startsOrStops := a.name == "start" || a.name == "stop"
 	switch {
 	case n != 1:
 		return a, &usageError{oneAction, true}
@@ -174,7 +175,7 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 		return a, usagef("--dry-run is only valid with --start and --stop")
 	case *t.consistent && (*t.dryRun || a.name != "stop"):
 		return a, usagef("--consistent is only valid with --stop, without --dry-run")
-	case *t.waits && (*t.dryRun || (a.name != "start" && a.name != "stop")):
+	case *t.waits && (*t.dryRun || !startsOrStops):
 		return a, usagef("--wait is only valid with --start and --stop, without --dry-run")
 	}
 	return a, nil
@@ -379,14 +380,17 @@ func (t *mirrorsTool) recover(ctx context.Context) error {
 	send := t.client.RecoverMirrorTopics
 	if *t.force {
 		send = t.client.ForceRecoverMirrorTopics
-	} else if topics, m, err := t.mirrorTopics(ctx); err == nil &&
-		slices.ContainsFunc(m.Partitions, func(p client.DescribedPartition) bool {
-			return p.Hold != "" && slices.Contains(topics, p.Topic)
-		}) {
+	} else if t.selectsHeldPartition(ctx) {
 		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; "+
 			"confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
 	}
 	return t.applyToTopics(ctx, send, "Recovered mirroring for %d %s")
+}
+
+func (t *mirrorsTool) selectsHeldPartition(ctx context.Context) bool {
+	topics, m, err := t.mirrorTopics(ctx)
+	isHeld := func(p client.DescribedPartition) bool { return p.Hold != "" && slices.Contains(topics, p.Topic) }
+	return err == nil && slices.ContainsFunc(m.Partitions, isHeld)
 }
 
 func (t *mirrorsTool) applyToTopics(

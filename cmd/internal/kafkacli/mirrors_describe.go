@@ -144,7 +144,8 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 			Mirror: r.mirror, Topic: r.Topic, Partition: r.Partition, SourceOffset: r.SourceOffset,
 			DestinationOffset: r.DestinationOffset, Lag: r.Lag, State: r.State, LastMirrorEpoch: r.LastMirrorEpoch,
 		}
-		p.Hold, p.Resolution = r.Hold, t.connection().Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
+		p.Hold = r.Hold
+		p.Resolution = t.connection().Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
 		if *t.failed {
 			p.Retry = &r.RetryAttempt
 			p.Error = &r.ErrorText

@@ -68,7 +68,9 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 		fenced := slices.ContainsFunc(r.Configs, func(c kmsg.DescribeConfigsResponseResourceConfig) bool {
 			return c.Value != nil && *c.Value != ""
 		})
-		if topic := listed[r.ResourceName]; topic.Retired && !topic.Fed && topic.MovedTo == "" && !fenced {
+		topic := listed[r.ResourceName]
+		isWritableHere := !topic.Fed && topic.MovedTo == "" && !fenced
+		if topic.Retired && isWritableHere {
 			found[r.ResourceName] = true
 		}
 	}

@@ -235,10 +235,11 @@ func (t *mirrorsTool) sourceTopics(
 		}
 		maps.Copy(connection, props)
 	}
-	if t.source == nil || slices.ContainsFunc(secretKeys, func(key string) bool {
+	isMissing := func(key string) bool {
 		_, given := connection[key]
 		return !given
-	}) {
+	}
+	if t.source == nil || slices.ContainsFunc(secretKeys, isMissing) {
 		return t.client.SourceTopics(ctx, *t.mirror, include)
 	}
 	src, err := t.source(ctx, *t.mirror, connection)

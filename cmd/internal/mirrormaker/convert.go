@@ -168,8 +168,9 @@ func (o *output) remaining(d *deployment) {
 			continue
 		}
 		name, reason := d.explain(key)
-		if (reason == "" && d.values[key] == "") ||
-			(!settingName.MatchString(name) && !(reason != "" && plainName.MatchString(name))) {
+		isStrayWord := reason == "" && d.values[key] == ""
+		looksLikeSetting := settingName.MatchString(name) || (reason != "" && plainName.MatchString(name))
+		if isStrayWord || !looksLikeSetting {
 			hidden++
 		} else if !slices.Contains(byReason[reason], name) {
 			byReason[reason] = append(byReason[reason], name)

@@ -54,8 +54,9 @@ func (s *snapshot) plan(draining messages.NodeID) ([]move, error) {
 					p.TopicPartition, plural.Count(len(p.replicas), "replica"), layout.Eligible)
 			}
 			m := move{p, p.replicas}
-			if m.replicas, m.adding = target.Replicas, messages.NodesExcept(target.Replicas,
-				m.from); len(m.adding) > 0 {
+			m.replicas = target.Replicas
+			m.adding = messages.NodesExcept(target.Replicas, m.from)
+			if len(m.adding) > 0 {
 				moves = append(moves, m)
 			}
 		}

@@ -89,8 +89,9 @@ func (s *snapshot) readAssignments(ctx context.Context, controller kmsg.Requesto
 				replicas:       ids(p.Replicas),
 			}
 			if m, ok := moves[part.TopicPartition]; ok {
-				part.replicas, part.adding, part.moving = messages.NodesExcept(ids(m.Replicas),
-					ids(m.RemovingReplicas)), ids(m.AddingReplicas), true
+				part.replicas = messages.NodesExcept(ids(m.Replicas), ids(m.RemovingReplicas))
+				part.adding = ids(m.AddingReplicas)
+				part.moving = true
 			}
 			s.partitions = append(s.partitions, part)
 		}

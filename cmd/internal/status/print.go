@@ -73,9 +73,10 @@ func printStep(b *strings.Builder, step *protection.Step) {
 
 // printLoss writes what a failover would lose, unless all topics have failed over.
 func printLoss(b *strings.Builder, m client.MirrorStatus) {
-	if !slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
+	isMirrored := func(p client.DescribedPartition) bool {
 		return p.Protection.Level != protection.FailedOver
-	}) {
+	}
+	if !slices.ContainsFunc(m.Details, isMirrored) {
 		return
 	}
 	condition := "If the source failed now"
@@ -115,9 +116,10 @@ func Print(w io.Writer, m client.MirrorStatus, o Options) error {
 	if !o.OmitLoss {
 		printLoss(&b, m)
 	}
-	if m.Reason != stated && !slices.ContainsFunc(m.Findings, func(f protection.Finding) bool {
+	statesReason := func(f protection.Finding) bool {
 		return f.String() == m.Reason
-	}) {
+	}
+	if m.Reason != stated && !slices.ContainsFunc(m.Findings, statesReason) {
 		fmt.Fprintf(&b, "Risk: %s.\n", escape.OneLine(m.Reason))
 	}
 	if i := slices.IndexFunc(m.Details, func(p client.DescribedPartition) bool { return p.CompactionRisk }); i >= 0 {
@@ -125,7 +127,8 @@ func Print(w io.Writer, m client.MirrorStatus, o Options) error {
 	}
 	findings := slices.DeleteFunc(slices.Clone(m.Findings), func(f protection.Finding) bool {
 		inReport := o.BeforeReport && f.Kind == protection.KindTarget && m.Target.Fed()
-		return inReport || screen.Describe(f, o.All) == escape.OneLine(stated) || (!o.All && repeatsSituation(m, f))
+		isStated := screen.Describe(f, o.All) == escape.OneLine(stated) || (!o.All && repeatsSituation(m, f))
+		return inReport || isStated
 	})
 	for _, f := range screen.Findings(findings, o.All) {
 		label := "Note"
@@ -156,7 +159,8 @@ func repeatsSituation(m client.MirrorStatus, f protection.Finding) bool {
 func formatTopics(m client.MirrorStatus, o Options) string {
 	said := map[string]bool{"": true, m.Reason: true} // reasons that the table does not repeat
 	for _, f := range m.Findings {
-		said[f.Clause()], said[f.Headline()] = true, true
+		said[f.Clause()] = true
+		said[f.Headline()] = true
 	}
 	unwritable, _ := protection.Find(m.Findings, protection.KindTargetPending)
 	state := func(t client.TopicStatus) string {

@@ -302,7 +302,8 @@ func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 	if err == nil {
 		err = c.Selection.checkCovers(r)
 	}
-	if err == nil && !r.Phase.Ended() && (r.Feeds() || force) {
+	isRunning := err == nil && !r.Phase.Ended()
+	if isRunning && (r.Feeds() || force) {
 		err = c.Confirm(r.removalQuestion(force))
 	}
 	if err != nil {
@@ -315,7 +316,8 @@ func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 		}); {
 		case err == nil && latest.ID == r.ID:
 			r = latest
-		case err != nil && ctx.Err() == nil && !client.IsTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
+		case err == nil, ctx.Err() != nil:
+		case !client.IsTransient(err) && !errors.Is(err, kerr.ResourceNotFound):
 			return nil, err
 		}
 		if r.Problem != shown && r.Problem != "" {

@@ -83,7 +83,8 @@ func describeTarget(report messages.TargetReport, topics []string, rows []compar
 			row.Difference = fmt.Sprintf("the target lacks the records from offset %d on", p.Copied)
 		}
 		row.DestEnd = max(row.DestStart, min(row.DestEnd, p.Copied))
-		rows[i], equal = row, equal && row.Equal()
+		rows[i] = row
+		equal = equal && row.Equal()
 	}
 	return rows, equal
 }
