@@ -15,7 +15,7 @@ import (
 // applyMirror creates a mirror or brings its configs in line with a declaration. It writes no record
 // for any topic, and the controller decides it against the latest metadata. A concurrent failover is
 // therefore either seen and kept, or follows afterwards.
-func (p *plan) applyMirror(c messages.ApplyMirror) error {
+func (p *mirrorPlanner) applyMirror(c messages.ApplyMirror) error {
 	declared := map[string]string{}
 	for _, key := range slices.Sorted(maps.Keys(c.Configs)) {
 		if err := config.CheckDeclarable(key); err != nil {
@@ -38,7 +38,7 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 	case m != nil:
 		result, err = p.updateDeclaredMirror(m, c, declared)
 	case c.MustExist:
-		_, err = p.findMirror(c.Name)
+		_, err = findMirror(p.img, c.Name)
 	case c.CreateOnce && p.img.IsInitialMirror(c.Name):
 		result.Notes = []string{
 			"the mirror was deleted, so the node does not create it again; use kagami apply or kagami mirror create",
@@ -56,13 +56,13 @@ func (p *plan) applyMirror(c messages.ApplyMirror) error {
 	return err
 }
 
-func (p *plan) noteInitialMirror(name string) {
+func (p *mirrorPlanner) noteInitialMirror(name string) {
 	if !p.img.IsInitialMirror(name) {
 		p.addRecords(metadata.InitialMirrorRecord(name))
 	}
 }
 
-func (p *plan) createDeclaredMirror(
+func (p *mirrorPlanner) createDeclaredMirror(
 	c messages.ApplyMirror, declared map[string]string,
 ) (messages.AppliedMirror, error) {
 	create := messages.CreateMirror{Name: c.Name, Unprivileged: c.Unprivileged}
@@ -81,21 +81,21 @@ func (p *plan) createDeclaredMirror(
 	if err := config.CheckApproved(map[string]string{config.MirrorACLBlockedBy: c.Unprivileged}); err != nil {
 		result.Notes = []string{err.Error()}
 	}
-	result.Notes = append(result.Notes, p.describeOverlaps(c, declared)...)
+	result.Notes = append(result.Notes, describeOverlaps(p.img, c, declared)...)
 	return result, nil
 }
 
 // describeOverlaps warns about the mirrors that have the source and some of the topics of a new one, which
 // is what renaming a mirror in the file leads to.
-func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]string) (notes []string) {
+func describeOverlaps(img *metadata.Image, c messages.ApplyMirror, declared map[string]string) (notes []string) {
 	created := &metadata.Mirror{Name: c.Name, Configs: declared}
 	patterns := messages.EffectiveTopicPatterns(declared, nil)
 	selector, _ := patterns.Compile() // createMirror has checked the patterns
-	for _, other := range p.img.Mirrors() {
+	for _, other := range img.Mirrors() {
 		if !other.SharesSourceWith(created) {
 			continue
 		}
-		hasTopics := slices.ContainsFunc(p.img.TopicsOfMirror(other.Name), func(t *metadata.Topic) bool {
+		hasTopics := slices.ContainsFunc(img.TopicsOfMirror(other.Name), func(t *metadata.Topic) bool {
 			return selector.Discovers(t.Name)
 		})
 		hasPatterns := slices.ContainsFunc(messages.ParseList(other.Configs[config.MirrorTopicsInclude]),
@@ -115,11 +115,11 @@ func (p *plan) describeOverlaps(c messages.ApplyMirror, declared map[string]stri
 	return slices.Compact(notes)
 }
 
-func (p *plan) updateDeclaredMirror(
+func (p *mirrorPlanner) updateDeclaredMirror(
 	m *metadata.Mirror, c messages.ApplyMirror, declared map[string]string,
 ) (messages.AppliedMirror, error) {
 	// changeConfigs deals with undecryptable secrets.
-	stored, _ := metadata.OpenConfigs(p.env.secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
+	stored, _ := metadata.OpenConfigs(p.secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	merge := declarationMerge{
 		reversed: metadata.WasReversed(p.img.TopicsOfMirror(m.Name)),
 		stored:   stored,
@@ -140,7 +140,7 @@ func (p *plan) updateDeclaredMirror(
 	}
 	patterns := merge.mergePatterns(m.Patterns())
 
-	r, updated, err := p.changeConfigs(messages.ResourceChange{
+	r, updated, err := p.configs.changeConfigs(messages.ResourceChange{
 		Type:    messages.ResourceClusterMirror,
 		Name:    m.Name,
 		Changes: merge.changes(m.Configs),
@@ -175,7 +175,7 @@ func (p *plan) updateDeclaredMirror(
 func isMirrorSecret(key string) bool { return config.Mirror().Lookup(key).Sensitive() }
 
 // storeDeclaration adds the declaration to the mirror's state, unless that already has it.
-func (p *plan) storeDeclaration(mirror string, state metadata.MirrorState, declared map[string]string) {
+func (p *mirrorPlanner) storeDeclaration(mirror string, state metadata.MirrorState, declared map[string]string) {
 	next := metadata.Declaration{
 		Source:  messages.ParseList(declared[config.BootstrapServers]),
 		Exclude: messages.EffectiveTopicPatterns(declared, nil).Exclude,

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 
 	"kagami/messages"
@@ -28,24 +27,16 @@ const (
 	clientIDBytesMax = 256
 )
 
-// audit adds changes to the command's event that a comparison of the images cannot find.
-func (p *plan) audit(mirror string, more ...messages.AuditChange) {
-	if p.audited == nil {
-		p.audited = map[string][]messages.AuditChange{}
-	}
-	p.audited[mirror] = append(p.audited[mirror], more...)
-}
-
 // auditRecords returns the records that follow those of a decision, whose effect is delta.
 func auditRecords(cmd messages.Command, d decision, delta metadata.Delta, env environment) []metadata.Record {
 	batch := changes.Of(metadata.Step{Change: metadata.Change{Records: d.records, Requester: env.who}, Delta: delta})
-	mirrors := slices.AppendSeq(batch.Mirrors(), maps.Keys(d.audited))
+	mirrors := batch.Mirrors()
 	slices.Sort(mirrors)
 	waiting := waitingBytes(delta.Old)
 	w := eventWriter{first: delta.New.Offset() + 1, room: min(commandEventBytesMax, waitingBytesMax-waiting)}
 	for _, mirror := range slices.Compact(mirrors) {
 		e := messages.AuditEvent{Mirror: mirror, AtMillis: env.nowMillis, By: env.who}
-		e.Changes = append(batch.Describe(mirror), d.audited[mirror]...)
+		e.Changes = batch.Describe(mirror)
 		if len(e.Changes) == 0 {
 			continue
 		}
@@ -120,17 +111,17 @@ func (w *eventWriter) write(e messages.AuditEvent) {
 	w.records = append(w.records, stored.Record())
 }
 
-func (p *plan) recordAuditEvents(c messages.RecordAuditEvents) error {
-	if waitingBytes(p.img) >= waitingBytesMax/2 { // the rest is for the events that cannot be repeated
+func recordAuditEvents(out *draft, c messages.RecordAuditEvents, nowMillis int64) error {
+	if waitingBytes(out.img) >= waitingBytesMax/2 { // the rest is for the events that cannot be repeated
 		return fmt.Errorf("%w: too many audit events wait for their copy to %s",
 			messages.ErrCoordinatorNotAvailable, messages.MirrorStateTopic)
 	}
-	w := eventWriter{first: p.img.Offset() + 1, room: waitingBytesMax / 2}
+	w := eventWriter{first: out.img.Offset() + 1, room: waitingBytesMax / 2}
 	for _, e := range c.Events {
 		e.Mirror = c.Mirror
-		e.AtMillis = cmp.Or(e.AtMillis, p.env.nowMillis)
+		e.AtMillis = cmp.Or(e.AtMillis, nowMillis)
 		w.add(e)
 	}
-	p.addRecords(w.records...)
+	out.addRecords(w.records...)
 	return nil
 }

@@ -63,7 +63,7 @@ func (b *commandBatch) decide(ctx context.Context) {
 // image.
 func decideAndApply(img *metadata.Image, cmd messages.Command, env environment) (decision, *metadata.Image) {
 	d := decide(img, cmd, env)
-	if len(d.records) == 0 && len(d.audited) == 0 {
+	if len(d.records) == 0 {
 		return d, img
 	}
 	var err error

@@ -16,9 +16,16 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// configPlanner validates and changes the configs of any resource.
+type configPlanner struct {
+	*draft
+	secrets  *secrets.Ring
+	settings func() config.Values
+}
+
 // alterConfigs handles IncrementalAlterConfigs and, if Replace is set, AlterConfigs. Each resource
 // is changed atomically.
-func (p *plan) alterConfigs(c messages.AlterConfigs) {
+func (p *configPlanner) alterConfigs(c messages.AlterConfigs) {
 	type resourceID struct {
 		kind messages.ResourceType
 		name string
@@ -32,7 +39,7 @@ func (p *plan) alterConfigs(c messages.AlterConfigs) {
 		}
 		seen[resourceID{res.Type, res.Name}] = true
 		if res.Type == messages.ResourceGroup {
-			p.takeOverGroupConfigs(res, c.Replace)
+			takeOverGroupConfigs(p.draft, res, c.Replace)
 		}
 		if err != nil || c.ValidateOnly {
 			p.records = p.records[:before]
@@ -50,7 +57,7 @@ type resource struct {
 	undecryptable map[string]string
 }
 
-func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
+func (p *configPlanner) alterResource(c messages.ResourceChange, cmd messages.AlterConfigs) error {
 	r, updated, err := p.changeConfigs(c, cmd)
 	if err != nil {
 		return err
@@ -68,7 +75,7 @@ func (p *plan) alterResource(c messages.ResourceChange, cmd messages.AlterConfig
 }
 
 // changeConfigs validates a change, and returns the resource and its configs after the change.
-func (p *plan) changeConfigs(
+func (p *configPlanner) changeConfigs(
 	c messages.ResourceChange, cmd messages.AlterConfigs,
 ) (resource, map[string]string, error) {
 	r, err := p.findResource(c, cmd)
@@ -107,7 +114,7 @@ func (p *plan) changeConfigs(
 }
 
 // findResource returns the resource that c changes, with its current configs and their definitions.
-func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs) (resource, error) {
+func (p *configPlanner) findResource(c messages.ResourceChange, cmd messages.AlterConfigs) (resource, error) {
 	r := resource{change: c}
 	switch c.Type {
 	case messages.ResourceTopic:
@@ -121,7 +128,7 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 		r.set = config.Topic()
 		r.old = t.Configs
 	case messages.ResourceBroker:
-		old, err := p.brokerConfigs(c.Name)
+		old, err := brokerConfigs(p.img, c.Name)
 		if err != nil {
 			return r, err
 		}
@@ -134,7 +141,7 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 		r.set = config.ClientMetrics()
 		r.old = p.img.ClientMetrics()[c.Name]
 	case messages.ResourceClusterMirror:
-		if err := p.checkMirroringEnabled(); err != nil {
+		if err := checkMirroringEnabled(p.img); err != nil {
 			return r, err
 		}
 		m := p.img.Mirror(c.Name)
@@ -145,7 +152,7 @@ func (p *plan) findResource(c messages.ResourceChange, cmd messages.AlterConfigs
 			return r, err
 		}
 		r.set = config.Mirror()
-		r.decrypt(p.env.secrets, m.Configs)
+		r.decrypt(p.secrets, m.Configs)
 	case messages.ResourceGroup:
 		if c.Name == "" {
 			return r, fmt.Errorf("%w: a group name is required; defaults for all groups are broker configs",
@@ -208,17 +215,17 @@ func (r *resource) checkUndecryptable(cmd messages.AlterConfigs) error {
 
 // brokerConfigs returns the dynamic configs of a node, or the cluster-wide defaults if name is
 // empty.
-func (p *plan) brokerConfigs(name string) (map[string]string, error) {
+func brokerConfigs(img *metadata.Image, name string) (map[string]string, error) {
 	if name == "" {
-		return p.img.BrokerDefaultConfig(), nil
+		return img.BrokerDefaultConfig(), nil
 	}
 	id, err := strconv.ParseInt(name, 10, 32)
 	isNodeID := err == nil && id >= 0 && strconv.FormatInt(id, 10) == name
-	if !isNodeID || p.img.Node(messages.NodeID(id)) == nil {
+	if !isNodeID || img.Node(messages.NodeID(id)) == nil {
 		return nil, fmt.Errorf("%w: no node %q; the name is a node id, or empty for all nodes",
 			messages.ErrInvalidRequest, name)
 	}
-	return p.img.BrokerOwnConfig(messages.NodeID(id)), nil
+	return img.BrokerOwnConfig(messages.NodeID(id)), nil
 }
 
 // configErrorsMax limits the errors reported for one resource. Each unknown key costs a search for
@@ -385,7 +392,7 @@ func forgetSourceIfChanged(old, updated map[string]string) {
 // storeConfigSync stores a config sync's deferred configs, and updates the topic's list of copied configs:
 // it adds the keys that were set and removes those that were deleted. Later syncs delete only keys on
 // that list.
-func (p *plan) storeConfigSync(c messages.ResourceChange) {
+func (p *configPlanner) storeConfigSync(c messages.ResourceChange) {
 	t := p.img.Topic(c.Name)
 	sync := metadata.ConfigSync{Copied: slices.Clone(t.Sync.Copied), Deferred: t.Sync.Deferred}
 	for _, ch := range c.Changes {
@@ -399,31 +406,6 @@ func (p *plan) storeConfigSync(c messages.ResourceChange) {
 		sync.Deferred = c.Deferred
 	}
 	p.setConfigSync(t, sync)
-}
-
-func (p *plan) setConfigSync(t *metadata.Topic, sync metadata.ConfigSync) {
-	if !sync.Equal(t.Sync) {
-		p.addRecords(metadata.ConfigSyncRecord(t.ID, sync))
-	}
-}
-
-// addConfigRecords adds a record for every key that differs between the two maps.
-func (p *plan) addConfigRecords(typ messages.ResourceType, name string, old, updated map[string]string) {
-	keys := maps.Clone(old)
-	if keys == nil {
-		keys = make(map[string]string)
-	}
-	maps.Copy(keys, updated)
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		before, had := old[key]
-		current, has := updated[key]
-		switch {
-		case has && (!had || before != current):
-			p.setConfig(typ, name, key, &current)
-		case had && !has:
-			p.setConfig(typ, name, key, nil)
-		}
-	}
 }
 
 // checkConnectionUnchanged rejects a command if the mirror's connection settings differ from

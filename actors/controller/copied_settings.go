@@ -13,12 +13,12 @@ import (
 
 // checkSyncCurrent rejects changes that a mirror planned with other connection settings, or before a
 // stop. See [messages.FollowACLs].
-func (p *plan) checkSyncCurrent(mirror string, connection map[string]string, failedOver uint64) error {
-	m, err := p.findMirror(mirror)
+func checkSyncCurrent(img *metadata.Image, mirror string, connection map[string]string, failedOver uint64) error {
+	m, err := findMirror(img, mirror)
 	if err != nil {
 		return err
 	}
-	if _, now := p.img.FailedOver(); now != failedOver {
+	if _, now := img.FailedOver(); now != failedOver {
 		return fmt.Errorf("%w: topics were stopped or started during the sync of mirror %s",
 			messages.ErrSettingsChanged, mirror)
 	}
@@ -27,11 +27,11 @@ func (p *plan) checkSyncCurrent(mirror string, connection map[string]string, fai
 
 // applySettingSync sets and removes the quotas, group configs and SCRAM credentials that a mirror copies
 // from its source, by the rule of [metadata.Follow].
-func (p *plan) applySettingSync(c messages.FollowSettings) error {
-	if err := p.checkSyncCurrent(c.Mirror, c.Expect, c.FailedOver); err != nil {
+func (p *clientPlanner) applySettingSync(c messages.FollowSettings) error {
+	if err := checkSyncCurrent(p.img, c.Mirror, c.Expect, c.FailedOver); err != nil {
 		return err
 	}
-	local := p.img.LocalUsers(c.Mirror, p.env.static)
+	local := p.img.LocalUsers(c.Mirror, p.static)
 	seen := make(map[messages.Setting]bool, len(c.Changes))
 	for _, ch := range c.Changes {
 		s := ch.Setting
@@ -51,8 +51,8 @@ func (p *plan) applySettingSync(c messages.FollowSettings) error {
 
 // checkSourcesStaySeparate rejects the deletion of a mirror if one source's ACLs would then apply to another source's
 // user.
-func (p *plan) checkSourcesStaySeparate(mirror string) error {
-	if users := p.img.UsersSeparatedBy(mirror); len(users) > 0 {
+func checkSourcesStaySeparate(img *metadata.Image, mirror string) error {
+	if users := img.UsersSeparatedBy(mirror); len(users) > 0 {
 		return fmt.Errorf("%w: without mirror %s, one source's ACLs would apply to %s imported from another source; "+
 			"delete those ACLs or users here, or set the users' passwords here to accept that (kagami "+
 			"status names them)",
@@ -77,8 +77,8 @@ func checkImport(c messages.ScramCredential, reason string) error {
 	return nil
 }
 
-func (p *plan) followSetting(mirror string, ch messages.SettingChange) error {
-	record, write := p.img.FollowSetting(p.env.secrets, mirror, ch)
+func (p *clientPlanner) followSetting(mirror string, ch messages.SettingChange) error {
+	record, write := p.img.FollowSetting(p.secrets, mirror, ch)
 	if write {
 		if err := p.writeSetting(ch); err != nil {
 			return err
@@ -90,7 +90,7 @@ func (p *plan) followSetting(mirror string, ch messages.SettingChange) error {
 	return nil
 }
 
-func (p *plan) writeSetting(ch messages.SettingChange) error {
+func (p *clientPlanner) writeSetting(ch messages.SettingChange) error {
 	s := ch.Setting
 	limit := &ch.Value.Limit
 	text := &ch.Value.Text
@@ -110,7 +110,7 @@ func (p *plan) writeSetting(ch messages.SettingChange) error {
 		if ch.Gone {
 			change.Op = messages.ConfigDelete
 		}
-		return p.alterResource(messages.ResourceChange{
+		return p.configs.alterResource(messages.ResourceChange{
 			Type:    messages.ResourceGroup,
 			Name:    s.Name,
 			Changes: []messages.ConfigChange{change},
@@ -126,32 +126,32 @@ func (p *plan) writeSetting(ch messages.SettingChange) error {
 }
 
 // takeOver ends the mirrors' ownership of a setting that an operator sets or deletes.
-func (p *plan) takeOver(s messages.Setting) {
-	if len(p.img.Owners(s).Mirrors) > 0 {
-		p.addRecords(metadata.OwnersRecord(s, metadata.Ownership{}))
+func takeOver(out *draft, s messages.Setting) {
+	if len(out.img.Owners(s).Mirrors) > 0 {
+		out.addRecords(metadata.OwnersRecord(s, metadata.Ownership{}))
 	}
 }
 
-func (p *plan) takeOverGroupConfigs(c messages.ResourceChange, replace bool) {
-	for _, key := range slices.Sorted(maps.Keys(p.img.GroupConfigs()[c.Name])) {
+func takeOverGroupConfigs(out *draft, c messages.ResourceChange, replace bool) {
+	for _, key := range slices.Sorted(maps.Keys(out.img.GroupConfigs()[c.Name])) {
 		if replace || slices.ContainsFunc(c.Changes, func(ch messages.ConfigChange) bool { return ch.Name == key }) {
-			p.takeOver(messages.GroupSetting(c.Name, key))
+			takeOver(out, messages.GroupSetting(c.Name, key))
 		}
 	}
 }
 
 // releaseCopies removes a deleted mirror from the owners of all ACLs and settings, so that a later
 // mirror with the same name cannot change them. Only the operator can change what it alone owned.
-func (p *plan) releaseCopies(mirror string) {
-	acls := p.img.ACLs()
+func releaseCopies(out *draft, mirror string) {
+	acls := out.img.ACLs()
 	for i := range acls {
 		if owners, changed := metadata.Follow(acls[i].Mirrors, true, mirror, true); changed {
-			p.setACLOwners(&acls[i], owners)
+			setACLOwners(out, &acls[i], owners)
 		}
 	}
-	for _, s := range p.img.SettingsOf(mirror) {
-		owners := p.img.Owners(s)
+	for _, s := range out.img.SettingsOf(mirror) {
+		owners := out.img.Owners(s)
 		owners.Mirrors, _ = metadata.Follow(owners.Mirrors, true, mirror, true)
-		p.addRecords(metadata.OwnersRecord(s, owners))
+		out.addRecords(metadata.OwnersRecord(s, owners))
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -32,50 +31,40 @@ func CheckAddTarget(image *metadata.Image, mirror string) error {
 	return cmp.Or(CheckNoTarget(image, mirror), row.Err(topics...))
 }
 
-// check returns the cycle's refusal of a command for a topic of a mirror, or nil.
-func (p *plan) check(c cycle.Command, t *metadata.Topic) error {
-	return cycle.Decide(locate.Topic(p.img, t.Mirror, t, 0), c).Err(t.Name)
+// checkCycle returns the cycle's refusal of a command for a topic of a mirror, or nil.
+func checkCycle(img *metadata.Image, c cycle.Command, t *metadata.Topic) error {
+	return cycle.Decide(locate.Topic(img, t.Mirror, t, 0), c).Err(t.Name)
 }
 
-// destination returns the cluster that takes the writes of a mirror's topic after a command.
-func (p *plan) destination(c cycle.Command, t *metadata.Topic) cycle.Cluster {
-	return cycle.Destination(locate.Topic(p.img, t.Mirror, t, 0), c)
+// destinationAfter returns the cluster that takes the writes of a mirror's topic after a command.
+func destinationAfter(img *metadata.Image, c cycle.Command, t *metadata.Topic) cycle.Cluster {
+	return cycle.Destination(locate.Topic(img, t.Mirror, t, 0), c)
 }
 
 // stopsToTarget reports whether the stop of a mirrored topic leaves it read-only here. A stop always succeeds, so a
 // topic that the table does not let this cluster take stays with the target.
-func (p *plan) stopsToTarget(t *metadata.Topic, toKagami bool) bool {
+func stopsToTarget(img *metadata.Image, t *metadata.Topic, toKagami bool) bool {
 	command := cycle.Stop
 	if toKagami {
 		command = cycle.ToKagami
 	}
-	return p.destination(command, t) == cycle.Target
+	return destinationAfter(img, command, t) == cycle.Target
 }
 
 // resumedTarget returns a mirror's standing target as it is once topics start, or nil. A target that has finished is
 // fed again while topics are on it. The others could otherwise not follow them, which a reversal requires.
-func (p *plan) resumedTarget(mirror string) *metadata.Target {
-	target := p.img.Target(mirror)
+func resumedTarget(img *metadata.Image, mirror string) *metadata.Target {
+	target := img.Target(mirror)
 	hasFinished := target != nil && target.Phase == messages.TargetFinished
-	if hasFinished && slices.ContainsFunc(p.img.TopicsOfMirror(mirror), target.Moves) {
+	if hasFinished && slices.ContainsFunc(img.TopicsOfMirror(mirror), target.Moves) {
 		target = &metadata.Target{Target: target.Target}
 		target.Phase = messages.TargetFeeding
 	}
 	return target
 }
 
-// leaveSource remembers the first source, and forgets what was observed on the present one. It must precede the records
-// that replace the source, because those change the mirror's state too.
-func (p *plan) leaveSource(m *metadata.Mirror) {
-	state := m.State
-	state.FirstSource = cmp.Or(state.FirstSource, m.Configs[config.MirrorSourceClusterID])
-	state.Outage = messages.SourceOutage{}
-	state.Risks = nil
-	p.addRecords(metadata.MirrorStateRecord(m.Name, state))
-}
-
 // changeEndedTarget stores that topics were unlocked on a target after its end, or that this cluster has caught up.
-func (p *plan) changeEndedTarget(c messages.ChangeTarget) error {
+func (p *targetPlanner) changeEndedTarget(c messages.ChangeTarget) error {
 	stored := p.img.Target(c.Mirror)
 	if stored == nil || stored.ID != c.ID || stored.Runs() {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)

@@ -2,8 +2,8 @@ package controller
 
 import (
 	"fmt"
+	"sync"
 
-	"kagami/cluster/racks"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
 	"kagami/internal/security/secrets"
@@ -31,7 +31,6 @@ type environment struct {
 type decision struct {
 	records []metadata.Record
 	outcome messages.Outcome
-	audited map[string][]messages.AuditChange // see [plan.audit]
 }
 
 // CommandRecordsMax limits the records of one command. They form one batch, which must fit into a
@@ -43,7 +42,7 @@ func rejectCommand(err error) decision { return decision{outcome: messages.Outco
 // decide validates a command against the cluster metadata (img) and returns the records that
 // implement it. It is deterministic for a given environment and has no side effects.
 func decide(img *metadata.Image, cmd messages.Command, env environment) decision {
-	p := &plan{img: img, env: env}
+	p := newPlan(img, env)
 	p.run(cmd)
 	if len(p.records) > CommandRecordsMax {
 		p.fail(fmt.Errorf("%w: the request makes %d changes at once, at most %d are possible: split it",
@@ -52,74 +51,121 @@ func decide(img *metadata.Image, cmd messages.Command, env environment) decision
 	if p.err != nil {
 		return rejectCommand(p.err)
 	}
-	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}, audited: p.audited}
+	return decision{records: p.records, outcome: messages.Outcome{Items: p.items}}
+}
+
+// plan passes one command to the planner of its subject. No planner refers back to it.
+type plan struct {
+	*draft
+	env environment
+
+	topics     *topicPlanner
+	partitions *partitionPlanner
+	cluster    *clusterPlanner
+	configs    *configPlanner
+	acls       *aclPlanner
+	clients    *clientPlanner
+	mirrors    *mirrorPlanner
+	starts     *startPlanner
+	stops      *stopPlanner
+	quarantine *quarantinePlanner
+	targets    *targetPlanner
+	reversals  *reversalPlanner
+}
+
+// newPlan gives each planner the parts of the environment and the other planners that it needs.
+func newPlan(img *metadata.Image, env environment) *plan {
+	out := &draft{img: img}
+	// These are the effective settings of the controller's node, which most commands do not read.
+	settings := sync.OnceValue(func() config.Values {
+		return config.BrokerValues(img.BrokerConfig(env.node), env.static)
+	})
+	assigner := &replicaAssigner{img: img, live: env.live, settings: settings}
+	topics := &topicPlanner{draft: out, newID: env.newID, assigner: assigner}
+	configs := &configPlanner{draft: out, secrets: env.secrets, settings: settings}
+	return &plan{
+		draft:      out,
+		env:        env,
+		topics:     topics,
+		partitions: &partitionPlanner{draft: out, live: env.live, settings: settings},
+		cluster:    &clusterPlanner{draft: out, node: env.node, live: env.live, newID: env.newID},
+		configs:    configs,
+		acls:       &aclPlanner{draft: out, newID: env.newID},
+		clients:    &clientPlanner{draft: out, secrets: env.secrets, static: env.static, configs: configs},
+		mirrors:    &mirrorPlanner{draft: out, secrets: env.secrets, configs: configs, topics: topics},
+		starts:     &startPlanner{draft: out, topics: topics},
+		stops:      &stopPlanner{draft: out, settings: settings},
+		quarantine: &quarantinePlanner{draft: out, settings: settings},
+		targets:    &targetPlanner{draft: out},
+		reversals:  &reversalPlanner{draft: out, configs: configs},
+	}
 }
 
 func (p *plan) run(cmd messages.Command) {
 	switch c := cmd.(type) {
 	case messages.CreateTopics:
-		p.createTopics(c)
+		p.topics.createTopics(c)
 	case messages.DeleteTopics:
-		p.deleteTopics(c)
+		p.topics.deleteTopics(c)
 	case messages.CreatePartitions:
-		p.createPartitions(c)
+		p.topics.createPartitions(c)
 	case messages.AlterConfigs:
-		p.alterConfigs(c)
+		p.configs.alterConfigs(c)
 	case messages.CreateMirror:
-		p.runIfMirroringEnabled(func() error { return p.createMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.mirrors.createMirror(c) })
 	case messages.ApplyMirror:
-		p.runIfMirroringEnabled(func() error { return p.applyMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.mirrors.applyMirror(c) })
 	case messages.NoteInitialMirror:
-		p.noteInitialMirror(c.Name)
+		p.mirrors.noteInitialMirror(c.Name)
 	case messages.DeleteMirror:
-		p.runIfMirroringEnabled(func() error { return p.deleteMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.mirrors.deleteMirror(c) })
 	case messages.StartMirrorTopics:
-		p.runIfMirroringEnabled(func() error { return p.startTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.starts.startTopics(c) })
 	case messages.StopMirrorTopics:
-		p.runIfMirroringEnabled(func() error { return p.stopTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.stops.stopTopics(c) })
 	case messages.QuarantineTopics:
-		p.runIfMirroringEnabled(func() error { return p.quarantineTopics(c) })
+		p.runIfMirroringEnabled(func() error { return p.quarantine.quarantineTopics(c) })
 	case messages.PauseMirrorTopics:
-		p.runIfMirroringEnabled(func() error { return p.pauseTopics(c) })
+		p.runIfMirroringEnabled(func() error { return pauseTopics(p.draft, c) })
 	case messages.ResumeMirrorTopics:
-		p.runIfMirroringEnabled(func() error { return p.resumeTopics(c) })
+		p.runIfMirroringEnabled(func() error { return resumeTopics(p.draft, c) })
 	case messages.UpdateMirrorState:
-		p.runIfMirroringEnabled(func() error { return p.updateMirrorState(c) })
+		p.runIfMirroringEnabled(func() error { return p.mirrors.updateMirrorState(c) })
 	case messages.UpdateTopicStarts:
-		p.updateTopicStarts(c)
+		p.starts.updateTopicStarts(c)
 	case messages.UpdateOldSources:
-		p.updateOldSources(c)
+		p.stops.updateOldSources(c)
 	case messages.BumpLeaderEpochs:
 		// Allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps.
-		p.fail(p.bumpEpochs(c))
+		p.fail(p.partitions.bumpEpochs(c))
 	case messages.AllocateProducerIDs:
-		p.fail(p.allocateProducerIDs(c))
+		p.fail(p.cluster.allocateProducerIDs(c))
 	case messages.RegisterNode:
-		p.fail(p.registerNode(c))
+		p.fail(p.cluster.registerNode(c))
 	case messages.UnregisterNode:
-		p.fail(p.unregisterNode(c))
+		p.fail(p.cluster.unregisterNode(c))
 	case messages.PlaceLeaders:
-		p.placeLeaders(c)
+		p.partitions.placeLeaders(c)
 	case messages.AlterClientQuotas:
-		p.alterQuotas(c)
+		p.clients.alterQuotas(c)
 	case messages.UpdateFeatures:
-		p.updateFeatures(c)
+		p.cluster.updateFeatures(c)
 	case messages.ElectLeaders:
-		p.electLeaders(c)
+		p.partitions.electLeaders(c)
 	case messages.ReassignPartitions:
-		p.reassign(c)
+		p.partitions.reassign(c)
 	case messages.AdvanceReassignments:
-		p.advanceReassignments(c)
+		p.partitions.advanceReassignments(c)
 	case messages.CreateACLs:
-		p.createACLs(c)
+		p.acls.createACLs(c)
 	case messages.DeleteACLs:
-		p.deleteACLs(c)
+		p.acls.deleteACLs(c)
 	case messages.FollowACLs:
-		p.runIfMirroringEnabled(func() error { return p.applyACLSync(c) })
+		p.runIfMirroringEnabled(func() error { return p.acls.applyACLSync(c) })
 	case messages.FollowSettings:
-		p.runIfMirroringEnabled(func() error { return p.applySettingSync(c) })
+		p.runIfMirroringEnabled(func() error { return p.clients.applySettingSync(c) })
 	case messages.AlterScram:
-		p.alterScram(c)
+		p.clients.alterScram(c)
 	case messages.ResealSecrets:
 		p.addRecords(p.img.Reseal(p.env.secrets)...)
 	default:
@@ -131,17 +177,17 @@ func (p *plan) run(cmd messages.Command) {
 func (p *plan) runGuestCommand(cmd messages.Command) {
 	switch c := cmd.(type) {
 	case messages.MirrorReturned:
-		p.runIfMirroringEnabled(func() error { return p.mirrorReturned(c) })
+		p.runIfMirroringEnabled(func() error { return p.reversals.mirrorReturned(c) })
 	case messages.StartTarget:
-		p.runIfMirroringEnabled(func() error { return p.startTarget(c) })
+		p.runIfMirroringEnabled(func() error { return p.targets.startTarget(c) })
 	case messages.ChangeTarget:
-		p.fail(p.changeTarget(c))
+		p.fail(p.targets.changeTarget(c))
 	case messages.ReverseMirror:
-		p.runIfMirroringEnabled(func() error { return p.reverseMirror(c) })
+		p.runIfMirroringEnabled(func() error { return p.reversals.reverseMirror(c) })
 	case messages.UndoFailover:
-		p.runIfMirroringEnabled(func() error { return p.undoFailover(c) })
+		p.runIfMirroringEnabled(func() error { return p.starts.undoFailover(c) })
 	case messages.ReclaimTopics:
-		p.fail(p.reclaimTopics(c))
+		p.fail(p.targets.reclaimTopics(c))
 	default:
 		p.runAuditCommand(cmd)
 	}
@@ -151,7 +197,7 @@ func (p *plan) runGuestCommand(cmd messages.Command) {
 func (p *plan) runAuditCommand(cmd messages.Command) {
 	switch c := cmd.(type) {
 	case messages.RecordAuditEvents:
-		p.fail(p.recordAuditEvents(c))
+		p.fail(recordAuditEvents(p.draft, c, p.env.nowMillis))
 	case messages.ReleaseAuditEvents:
 		p.addRecords(metadata.ReleaseEventsRecord(c.Mirror, c.Through))
 	default:
@@ -159,68 +205,19 @@ func (p *plan) runAuditCommand(cmd messages.Command) {
 	}
 }
 
-// plan accumulates the records and per-item results of one command.
-type plan struct {
-	img     *metadata.Image
-	env     environment
-	records []metadata.Record
-	items   []messages.Item
-	err     error
-	audited map[string][]messages.AuditChange // by mirror
-
-	newTopics map[string]struct{}           // names of the topics that this command creates
-	newIDs    map[messages.TopicID]struct{} // ids of the topics that this command creates
-	// collisionKeys maps each topic name with '.' replaced by '_' to the real name, to find names
-	// that would collide in metrics. It is built on first use.
-	collisionKeys map[string]string
-	broker        *config.Values
-	// Partitions in the cluster and in this command, without internal topics; counted on first use.
-	partitions int
-	nodes      *racks.Layout // built on first use
-	// Leader counts per node, including partitions that this command creates; built on first use.
-	loads *leaderLoads
-	// followers has the result of followerCounts for the topic that was placed last.
-	followers map[string]map[messages.NodeID]int
-}
-
-func (p *plan) fail(err error) {
-	if err != nil && p.err == nil {
-		p.err = err
-	}
-}
-
-func (p *plan) addRecords(r ...metadata.Record) { p.records = append(p.records, r...) }
-
-func (p *plan) addResult(name string, err error) {
-	p.items = append(p.items, messages.Item{Name: name, Err: err})
-}
-
 // runIfMirroringEnabled runs f if the mirroring feature is enabled.
 func (p *plan) runIfMirroringEnabled(f func() error) {
-	if err := p.checkMirroringEnabled(); err != nil {
+	if err := checkMirroringEnabled(p.img); err != nil {
 		p.fail(err)
 		return
 	}
 	p.fail(f())
 }
 
-func (p *plan) checkMirroringEnabled() error {
-	if p.img.MirrorVersion() < 1 {
+func checkMirroringEnabled(img *metadata.Image) error {
+	if img.MirrorVersion() < 1 {
 		return fmt.Errorf("%w: mirroring is off: feature %s is 0",
 			messages.ErrUnsupportedVersion, metadata.MirrorVersionFeature)
 	}
 	return nil
-}
-
-// settings returns the effective settings of the controller's node.
-func (p *plan) settings() config.Values {
-	if p.broker == nil {
-		v := config.BrokerValues(p.img.BrokerConfig(p.env.node), p.env.static)
-		p.broker = &v
-	}
-	return *p.broker
-}
-
-func (p *plan) setConfig(typ messages.ResourceType, resource, key string, value *string) {
-	p.addRecords(metadata.ConfigRecord(typ, resource, key, value))
 }

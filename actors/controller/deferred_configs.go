@@ -10,7 +10,7 @@ import (
 
 // applyDeferredConfigsThatFit is the last step of a stop. It leaves the remaining topics without their
 // deferred configs once the command is full, because those must never make a failover too large.
-func (p *plan) applyDeferredConfigsThatFit(topics []string) {
+func (p *stopPlanner) applyDeferredConfigsThatFit(topics []string) {
 	size := recordBytes(p.records)
 	for _, topic := range topics {
 		before := len(p.records)
@@ -26,7 +26,7 @@ func (p *plan) applyDeferredConfigsThatFit(topics []string) {
 // [config.Deferred], except those that the topic already has. They are part of the stop's metadata
 // batch, so no node accepts a write without them. Values that are the default anyway are left out, to
 // keep a stop of many topics small.
-func (p *plan) applyDeferredConfigs(t *metadata.Topic) {
+func (p *stopPlanner) applyDeferredConfigs(t *metadata.Topic) {
 	added := configsAddedByStop(t, p.settings())
 	for _, key := range config.Deferred() {
 		if value, ok := added[key]; ok {
@@ -60,13 +60,13 @@ func ConfigsAfterStop(t *metadata.Topic, node config.Values) map[string]string {
 // deferConfigs undoes applyDeferredConfigs for an existing topic that starts mirroring, so that the next
 // stop can set the source's newer values. If the source is never read, that stop restores the
 // topic's own.
-func (p *plan) deferConfigs(t *metadata.Topic) {
+func deferConfigs(out *draft, t *metadata.Topic) {
 	deferred := map[string]string{}
 	for _, key := range config.Deferred() {
 		if value, ok := t.Configs[key]; ok {
 			deferred[key] = strings.TrimSpace(value)
 		}
-		p.updateTopicConfig(t.Name, key, "")
+		out.updateTopicConfig(t.Name, key, "")
 	}
-	p.setConfigSync(t, metadata.ConfigSync{Copied: t.Sync.Copied, Deferred: deferred})
+	out.setConfigSync(t, metadata.ConfigSync{Copied: t.Sync.Copied, Deferred: deferred})
 }

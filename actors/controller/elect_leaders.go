@@ -10,14 +10,14 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (p *plan) electLeaders(c messages.ElectLeaders) {
+func (p *partitionPlanner) electLeaders(c messages.ElectLeaders) {
 	for _, e := range c.Elections {
 		item := messages.Item{TopicID: e.TopicID, Partition: e.Partition}
-		t, part, err := p.findPartition(e.TopicID, e.Partition)
+		t, part, err := findPartition(p.img, e.TopicID, e.Partition)
 		switch {
 		case err != nil:
 			item.Err = err
-		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.env.live, e.Node):
+		case !slices.Contains(part.Replicas, e.Node) || !slices.Contains(p.live, e.Node):
 			item.Err = fmt.Errorf("%w: node %d is not a live replica of %s partition %d",
 				messages.ErrInvalidRequest, e.Node, t.Name, e.Partition)
 		case part.Leader != e.Node:
@@ -35,8 +35,10 @@ func leaderChangeRecord(id messages.TopicID, partition int32, to messages.NodeID
 	return r
 }
 
-func (p *plan) findPartition(id messages.TopicID, partition int32) (*metadata.Topic, metadata.Partition, error) {
-	t := p.img.TopicByID(id)
+func findPartition(
+	img *metadata.Image, id messages.TopicID, partition int32,
+) (*metadata.Topic, metadata.Partition, error) {
+	t := img.TopicByID(id)
 	if t == nil {
 		return nil, metadata.Partition{}, fmt.Errorf("%w: %s", messages.ErrUnknownTopicID, id)
 	}

@@ -26,8 +26,8 @@ var internalTopics = map[string]struct{ partitionsKey, replicasKey, segmentBytes
 
 // internalTopic returns the definition of one of the internalTopics. The replication factor is
 // capped at the number of live nodes; the controller adds the missing replicas as nodes join.
-func (p *plan) internalTopic(name string) messages.NewTopic {
-	v := p.settings()
+func (ra *replicaAssigner) internalTopic(name string) messages.NewTopic {
+	v := ra.settings()
 	spec := internalTopics[name]
 	configs := map[string]*string{config.CleanupPolicy: new("compact"), config.CompressionType: &spec.compression}
 	if name == messages.MirrorStateTopic {
@@ -42,6 +42,6 @@ func (p *plan) internalTopic(name string) messages.NewTopic {
 	}
 	return messages.NewTopic{
 		Name: name, Partitions: int32(v.Int(spec.partitionsKey)),
-		ReplicationFactor: int16(min(v.Int(spec.replicasKey), len(p.layout().Eligible))), Configs: configs,
+		ReplicationFactor: int16(min(v.Int(spec.replicasKey), len(ra.layout().Eligible))), Configs: configs,
 	}
 }

@@ -2,7 +2,6 @@ package controller
 
 import (
 	"cmp"
-	"slices"
 
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -63,59 +62,6 @@ func (l *leaderLoads) add(class string, id messages.TopicID, node messages.NodeI
 // they lead in all topics of the same loadClass.
 func (l *leaderLoads) compareNodes(class string, id messages.TopicID, a, b messages.NodeID) int {
 	return cmp.Or(cmp.Compare(l.topic[id][a], l.topic[id][b]), cmp.Compare(l.class[class][a], l.class[class][b]))
-}
-
-// chooseReplicas chooses the replicas of a new partition, taking into account the partitions that
-// this command has already placed. The least loaded node becomes the preferred leader. The followers are
-// spread over the racks, and then go to the nodes with the fewest followers of the topic. Rendezvous hashing
-// breaks ties. As in Kafka, nodes that are down become followers if too few are live, so that an outage
-// does not lower the replication factor.
-func (p *plan) chooseReplicas(topic string, id messages.TopicID, n int32, replicas int) []messages.NodeID {
-	if p.loads == nil {
-		p.loads = countLeaderLoads(p.img)
-	}
-	class := loadClass(topic)
-	layout := rankedFor(p.layout(), id, n)
-	leader := slices.MinFunc(layout.Eligible, func(a, b messages.NodeID) int {
-		return p.loads.compareNodes(class, id, a, b)
-	})
-	p.loads.add(class, id, leader, 1)
-	followers := p.followerCounts(topic)
-	ranked := slices.Clone(layout.Eligible)
-	slices.SortStableFunc(layout.Eligible, func(a, b messages.NodeID) int {
-		return cmp.Compare(followers[a], followers[b])
-	})
-	// The hash orders the chosen followers, so that they share the partitions of a leader that fails.
-	followersAndLeader := layout.Fill([]messages.NodeID{leader}, replicas)
-	layout.Eligible = slices.DeleteFunc(ranked, func(node messages.NodeID) bool {
-		return !slices.Contains(followersAndLeader, node)
-	})
-	chosen := layout.Fill([]messages.NodeID{leader}, replicas)
-	if len(chosen) < replicas {
-		layout.Eligible = p.downNodes()
-		chosen = rankedFor(layout, id, n).Fill(chosen, replicas)
-	}
-	for _, node := range chosen[1:] {
-		followers[node]++
-	}
-	return chosen
-}
-
-// followerCounts returns the number of a topic's followers on each node. The caller adds those that it places.
-func (p *plan) followerCounts(topic string) map[messages.NodeID]int {
-	if p.followers[topic] != nil {
-		return p.followers[topic]
-	}
-	counts := map[messages.NodeID]int{}
-	if t := p.img.Topic(topic); t != nil {
-		for _, part := range t.Partitions {
-			for _, node := range part.Replicas[1:] {
-				counts[node]++
-			}
-		}
-	}
-	p.followers = map[string]map[messages.NodeID]int{topic: counts} // a command places one topic after another
-	return counts
 }
 
 // imbalancePercent is how far a node may exceed its fair share of partition leaderships before

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"kagami/internal/config"
-	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -56,30 +54,6 @@ func checkPatterns(cmd messages.Command) error {
 	default:
 		return nil
 	}
-}
-
-// reservePartitions counts n new partitions of a topic against the cluster's limit. Call it before
-// doing any work per partition. The partitions stay counted for the rest of the command even if the
-// topic is rejected later, so that the limit also bounds the command's work.
-func (p *plan) reservePartitions(topic string, n int) error {
-	if messages.IsInternalTopic(topic) {
-		return nil
-	}
-	if p.partitions == 0 {
-		for _, t := range p.img.Topics() {
-			if !messages.IsInternalTopic(t.Name) {
-				p.partitions += len(t.Partitions)
-			}
-		}
-	}
-	if limit := p.settings().Int(config.PartitionsMax); p.partitions+n > limit {
-		return fmt.Errorf("%w: %s for topic %s would exceed the cluster's limit of %d, of which %d are used: "+
-			"delete topics or raise %s",
-			messages.ErrPolicyViolation, plural.Count(n, "more partition"), topic, limit, p.partitions,
-			config.PartitionsMax)
-	}
-	p.partitions += n
-	return nil
 }
 
 // checkRecordBytes rejects records that are too large for one append. The append would fail, and make

@@ -12,7 +12,15 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (p *plan) registerNode(c messages.RegisterNode) error {
+// clusterPlanner registers nodes, sets feature levels and allocates producer IDs.
+type clusterPlanner struct {
+	*draft
+	node  messages.NodeID // the controller's
+	live  []messages.NodeID
+	newID func() messages.TopicID
+}
+
+func (p *clusterPlanner) registerNode(c messages.RegisterNode) error {
 	n := c.Node
 	if n.ID < 0 || len(n.Endpoints) == 0 {
 		return fmt.Errorf("%w: node %d needs a non-negative id and at least one endpoint",
@@ -37,11 +45,11 @@ func (p *plan) registerNode(c messages.RegisterNode) error {
 
 // unregisterNode removes a permanently failed node. Later PlaceLeaders commands move its
 // leaderships and then its replicas to other nodes.
-func (p *plan) unregisterNode(c messages.UnregisterNode) error {
+func (p *clusterPlanner) unregisterNode(c messages.UnregisterNode) error {
 	switch {
 	case p.img.Node(c.ID) == nil:
 		return fmt.Errorf("%w: node %d is not in this cluster", messages.ErrBrokerNotRegistered, c.ID)
-	case slices.Contains(p.env.live, c.ID) || c.ID == p.env.node:
+	case slices.Contains(p.live, c.ID) || c.ID == p.node:
 		return fmt.Errorf("%w: node %d is alive: stop it first, and unregister it only if it will not return",
 			messages.ErrInvalidRequest, c.ID)
 	}
@@ -66,23 +74,6 @@ func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
 		Eligible: slices.DeleteFunc(slices.Clone(live), func(n messages.NodeID) bool {
 			return img.Cordoned(n) || (hasRacks && img.Node(n) == nil)
 		})}
-}
-
-func (p *plan) layout() racks.Layout {
-	if p.nodes == nil {
-		p.nodes = new(layoutOf(p.img, p.env.live))
-	}
-	return *p.nodes
-}
-
-// downNodes returns the registered nodes that are neither live nor cordoned.
-func (p *plan) downNodes() (down []messages.NodeID) {
-	for _, n := range p.img.Nodes() {
-		if !slices.Contains(p.env.live, n.ID) && !p.img.Cordoned(n.ID) {
-			down = append(down, n.ID)
-		}
-	}
-	return down
 }
 
 // rankedFor returns l with its eligible nodes ordered by their rendezvous hash for partition n.

@@ -12,6 +12,13 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// partitionPlanner changes the leaders, replicas and leader epochs of existing partitions.
+type partitionPlanner struct {
+	*draft
+	live     []messages.NodeID
+	settings func() config.Values
+}
+
 // placement holds the state of one PlaceLeaders command: the health of the nodes and how many more
 // changes the command may make.
 type placement struct {
@@ -38,7 +45,7 @@ func PlacementDue(img *metadata.Image, cmd messages.PlaceLeaders, node messages.
 
 // placeLeaders replaces failed leaders, moves leadership back to preferred leaders, adds missing
 // replicas and evens out the number of leaders per node. It changes at most c.Max partitions.
-func (p *plan) placeLeaders(c messages.PlaceLeaders) {
+func (p *partitionPlanner) placeLeaders(c messages.PlaceLeaders) {
 	pl := placement{
 		live:           make(map[messages.NodeID]bool, len(c.Live)),
 		behind:         make(map[messages.NodeID]map[messages.PartitionKey]bool),
@@ -87,7 +94,7 @@ func (p *plan) placeLeaders(c messages.PlaceLeaders) {
 // 0 to leave it unchanged. Internal topics and mirror topics get the configured factor. So do
 // topics that were created while the cluster had a single node, that is, before the metadata offset
 // singleNodeEnd.
-func (p *plan) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) int {
+func (p *partitionPlanner) targetReplicationFactor(t *metadata.Topic, singleNodeEnd int64) int {
 	switch spec, internal := internalTopics[t.Name]; {
 	case internal:
 		return p.settings().Int(spec.replicasKey)

@@ -12,7 +12,7 @@ import (
 // producerIDBlock is the default number of ids per allocation, as in Kafka.
 const producerIDBlock = 1000
 
-func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
+func (p *clusterPlanner) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 	count := c.Count
 	if count <= 0 {
 		count = producerIDBlock
@@ -25,7 +25,7 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 		return fmt.Errorf("%w: no producer ids are left", messages.ErrInvalidRequest)
 	}
 	r := wire.NewPtrProducerIdsRecord()
-	r.BrokerID = int32(p.env.node)
+	r.BrokerID = int32(p.node)
 	r.NextProducerID = first + int64(count)
 	p.addRecords(r)
 	p.items = []messages.Item{{FirstProducerID: first, Count: count}}
@@ -35,8 +35,8 @@ func (p *plan) allocateProducerIDs(c messages.AllocateProducerIDs) error {
 // firstProducerID picks a random id from messages.KagamiProducerIDMin to below 2^53. The source's producers are
 // remembered across a failover, so a new producer with one of their ids could have its first batches mistaken for
 // retries. The 48 random bits also keep the ids of two Kagami clusters apart.
-func (p *plan) firstProducerID() int64 {
-	id := p.env.newID()
+func (p *clusterPlanner) firstProducerID() int64 {
+	id := p.newID()
 	random48 := int64(binary.BigEndian.Uint64(id[:8]) >> 16)
 	return messages.KagamiProducerIDMin + random48<<4
 }

@@ -9,17 +9,22 @@ import (
 	"kagami/fsm/cycle/locate"
 	"kagami/internal/config"
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
+
+// quarantinePlanner removes mirror topics whose records the nodes are to keep in their quarantine.
+type quarantinePlanner struct {
+	*draft
+	settings func() config.Values
+}
 
 // quarantineNoteMargin is how much longer than its records the note about a removed topic is kept. A node that was
 // down at the removal has quarantined them later.
 const quarantineNoteMargin = 24 * time.Hour
 
 // quarantineTopics removes the copies of topics that the source has deleted or recreated, or that lack records.
-func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
-	m, err := p.findMirror(c.Mirror)
+func (p *quarantinePlanner) quarantineTopics(c messages.QuarantineTopics) error {
+	m, err := findMirror(p.img, c.Mirror)
 	if err != nil {
 		return err
 	}
@@ -29,14 +34,14 @@ func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
 			messages.ErrInvalidRequest, config.QuarantineRetentionMs)
 	}
 	for _, q := range p.img.QuarantinedTopics() {
-		if c.AtMillis-q.AtMillis-quarantineNoteMargin.Milliseconds() > retention && !p.exists(q) {
+		if c.AtMillis-q.AtMillis-quarantineNoteMargin.Milliseconds() > retention && !stillExists(p.img, q) {
 			p.addRecords(q.RemovalRecord())
 		}
 	}
 	var names []string
 	seen := map[string]bool{}
 	for _, requested := range c.Topics {
-		t, err := p.findMirrorTopic(c.Mirror, requested)
+		t, err := findMirrorTopic(p.img, c.Mirror, requested)
 		if err == nil && !seen[t.Name] {
 			err = p.quarantineTopic(t, c)
 		}
@@ -52,12 +57,12 @@ func (p *plan) quarantineTopics(c messages.QuarantineTopics) error {
 	return p.selectAgain(m, names)
 }
 
-func (p *plan) exists(q metadata.QuarantinedTopic) bool {
-	t := p.img.TopicByID(q.ID)
+func stillExists(img *metadata.Image, q metadata.QuarantinedTopic) bool {
+	t := img.TopicByID(q.ID)
 	return t != nil && t.CreatedAt == q.CreatedAt
 }
 
-func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) error {
+func (p *quarantinePlanner) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) error {
 	if c.Principal == "" &&
 		(t.Desired != messages.DesiredActive || p.img.Target(t.Mirror).Topic(t).Stage == messages.TargetPromoted) {
 		return fmt.Errorf("%w: topic %s is no longer being mirrored", messages.ErrInvalidMirrorStates, t.Name)
@@ -81,7 +86,7 @@ func (p *plan) quarantineTopic(t *metadata.Topic, c messages.QuarantineTopics) e
 }
 
 // selectAgain makes the mirror discover new source topics with the given names, unless they are excluded or stopped.
-func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
+func (p *quarantinePlanner) selectAgain(m *metadata.Mirror, names []string) error {
 	patterns := m.Patterns()
 	selector, err := patterns.Compile()
 	if err != nil {
@@ -97,27 +102,21 @@ func (p *plan) selectAgain(m *metadata.Mirror, names []string) error {
 
 // removeAfterTarget removes the topics that have waited for their deletion on the target. next is the target
 // after a change of its topics.
-func (p *plan) removeAfterTarget(next *metadata.Target) {
-	for _, t := range p.img.TopicsOfMirror(next.Mirror) {
-		_, noted := p.img.Quarantined(t.Key(0))
-		awaitsRemoval := noted && t.IsMirrored() && p.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted
+func removeAfterTarget(out *draft, next *metadata.Target) {
+	for _, t := range out.img.TopicsOfMirror(next.Mirror) {
+		_, noted := out.img.Quarantined(t.Key(0))
+		awaitsRemoval := noted && t.IsMirrored() && out.img.Target(t.Mirror).Topic(t).Stage != messages.TargetPromoted
 		if awaitsRemoval && next.Topic(t).Name == "" {
-			p.removeTopic(t)
+			out.removeTopic(t)
 		}
 	}
 }
 
 // cancelQuarantine keeps a topic that waits for its removal, because an operator has stopped or paused it.
-func (p *plan) cancelQuarantine(topic string) {
-	if t := p.img.Topic(topic); t != nil {
-		if q, noted := p.img.Quarantined(t.Key(0)); noted {
-			p.addRecords(q.RemovalRecord())
+func cancelQuarantine(out *draft, topic string) {
+	if t := out.img.Topic(topic); t != nil {
+		if q, noted := out.img.Quarantined(t.Key(0)); noted {
+			out.addRecords(q.RemovalRecord())
 		}
 	}
-}
-
-func (p *plan) removeTopic(t *metadata.Topic) {
-	r := wire.NewPtrRemoveTopicRecord()
-	r.TopicID = t.ID
-	p.addRecords(r)
 }

@@ -22,10 +22,10 @@ import (
 // that are stored on only a majority of the old replicas. Deleting node 1's log at the switch could
 // lose those records.
 
-func (p *plan) reassign(c messages.ReassignPartitions) {
+func (p *partitionPlanner) reassign(c messages.ReassignPartitions) {
 	seen := make(map[messages.PartitionKey]bool)
 	for _, r := range c.Changes {
-		t, part, err := p.findPartition(r.TopicID, r.Partition)
+		t, part, err := findPartition(p.img, r.TopicID, r.Partition)
 		switch {
 		case err != nil:
 		case seen[t.Key(r.Partition)]:
@@ -33,7 +33,7 @@ func (p *plan) reassign(c messages.ReassignPartitions) {
 		case r.Cancel:
 			err = p.cancelReassignment(r, part)
 		default:
-			if err = p.checkReassignment(r, part); err == nil && !slices.Equal(part.Intended(), r.Replicas) {
+			if err = checkReassignment(p.img, r, part); err == nil && !slices.Equal(part.Intended(), r.Replicas) {
 				part.Manual = part.Manual || !c.Automatic
 				p.addRecords(startReassignment(t.ID, r.Partition, part, r.Replicas))
 			}
@@ -45,7 +45,7 @@ func (p *plan) reassign(c messages.ReassignPartitions) {
 	}
 }
 
-func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partition) error {
+func checkReassignment(img *metadata.Image, c messages.Reassignment, part metadata.Partition) error {
 	bad := func(format string, args ...any) error {
 		return fmt.Errorf("%w: %s", messages.ErrInvalidAssignment, fmt.Sprintf(format, args...))
 	}
@@ -57,9 +57,9 @@ func (p *plan) checkReassignment(c messages.Reassignment, part metadata.Partitio
 		case slices.Contains(c.Replicas[:i], n):
 			return bad("node %d is named twice", n)
 		case slices.Contains(part.Replicas, n):
-		case p.img.Node(n) == nil:
+		case img.Node(n) == nil:
 			return bad("node %d is not in this cluster", n)
-		case p.img.Cordoned(n):
+		case img.Cordoned(n):
 			return cordonedError(n)
 		}
 	}
@@ -107,14 +107,14 @@ func switchReplicas(id messages.TopicID, n int32, part metadata.Partition, keep 
 	return r
 }
 
-func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partition) error {
+func (p *partitionPlanner) cancelReassignment(c messages.Reassignment, part metadata.Partition) error {
 	if !awaitsSwitch(part) {
 		return fmt.Errorf("%w: the partition has the replicas %v", messages.ErrNoReassignment, part.Replicas)
 	}
 	original := part.Established()
 	if !slices.Contains(original, part.Leader) {
 		at := slices.IndexFunc(original, func(n messages.NodeID) bool {
-			return slices.Contains(c.InSync, n) && slices.Contains(p.env.live, n)
+			return slices.Contains(c.InSync, n) && slices.Contains(p.live, n)
 		})
 		if at < 0 {
 			return fmt.Errorf("%w: none of the original replicas %v is live and in sync: "+
@@ -131,13 +131,13 @@ func (p *plan) cancelReassignment(c messages.Reassignment, part metadata.Partiti
 // have confirmed that they are in sync. It switches to the target replicas or, if that is already
 // done, lets the former replicas delete their logs. It skips a partition that has changed since the
 // confirmation or whose target replicas are not all live.
-func (p *plan) advanceReassignments(c messages.AdvanceReassignments) {
+func (p *partitionPlanner) advanceReassignments(c messages.AdvanceReassignments) {
 	for _, v := range c.Confirmed {
 		n := v.Key.Partition
-		t, part, err := p.findPartition(v.Key.TopicID, n)
+		t, part, err := findPartition(p.img, v.Key.TopicID, n)
 		switch {
 		case err != nil, t.Key(n) != v.Key, part.PartitionEpoch != v.PartitionEpoch,
-			len(messages.NodesExcept(part.Intended(), p.env.live)) > 0:
+			len(messages.NodesExcept(part.Intended(), p.live)) > 0:
 		case awaitsSwitch(part):
 			part.Leader = part.Target[0]
 			p.addRecords(switchReplicas(t.ID, n, part, part.Target))

@@ -10,7 +10,7 @@ import (
 )
 
 // startReturn stores a new return.
-func (p *plan) startReturn(c messages.StartTarget) error {
+func (p *targetPlanner) startReturn(c messages.StartTarget) error {
 	if err := CheckNoReturn(p.img, c.Target.Mirror); err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func CheckNoGuest(image *metadata.Image, mirror string) error {
 // changeReturn stores the return next, which follows from c. Its write fence is set and lifted in the same batch, so
 // that the two clusters are never both writable, and so that a removal does not need the target. The settings stay for
 // the mirror's next return.
-func (p *plan) changeReturn(stored, next *metadata.Target, c messages.ChangeTarget) error {
+func (p *targetPlanner) changeReturn(stored, next *metadata.Target, c messages.ChangeTarget) error {
 	if c.Return != nil {
 		next.Target = c.Return.ApplyTo(next.Target)
 	}
@@ -110,35 +110,4 @@ func (p *plan) changeReturn(stored, next *metadata.Target, c messages.ChangeTarg
 		}
 	}
 	return nil
-}
-
-// mirrorReturned starts mirroring topics from the cluster to which a return has moved them.
-func (p *plan) mirrorReturned(c messages.MirrorReturned) error {
-	m, err := p.findMirror(c.Mirror)
-	if err != nil {
-		return err
-	}
-	returned := p.img.Return(c.Mirror)
-	if returned == nil || returned.ID != c.ReturnID {
-		return fmt.Errorf("%w: the return of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
-	}
-	desired := desiredStates{plan: p, mirror: c.Mirror}
-	for _, name := range c.Topics {
-		t := p.img.Topic(name)
-		if t == nil || !returned.HasReturned(t) {
-			return fmt.Errorf("%w: topic %s has not moved to %s", messages.ErrInvalidRequest, name, returned.Address)
-		}
-		start := withLastEpochs(t.Start, c.LastEpochs[name])
-		start.Principal = c.Principal
-		start.Forced = true
-		start.AfterReturn = true
-		start.Reversal = nil
-		start.SourceID = new(returned.Topic(t).TargetID)
-		start.OffsetsPending = p.img.Offset()
-		p.setStart(t.ID, start)
-		p.updateTopicConfig(name, config.MirrorConfigsPending, "true")
-		desired.set(name, messages.DesiredActive)
-	}
-	p.forgetMoved(c.Mirror, c.Topics)
-	return p.storePatterns(m, m.Patterns().Restart(c.Topics))
 }

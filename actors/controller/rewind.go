@@ -14,11 +14,11 @@ import (
 // rewindTopics completes a stop that is a rewind. The configs of the restore point are part of the stop's metadata
 // batch, so no node cleans a topic under the mistaken ones. Unlike a failover, a rewind that does not fit into one
 // batch is refused.
-func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
+func (p *stopPlanner) rewindTopics(c messages.StopMirrorTopics, changed map[string]messages.Desired) error {
 	jumps := p.img.Mirror(c.Mirror).JumpRules()
 	for _, name := range slices.Sorted(maps.Keys(changed)) {
 		t := p.img.Topic(name)
-		if err := p.check(cycle.Rewind, t); err != nil && !c.ToKagami {
+		if err := checkCycle(p.img, cycle.Rewind, t); err != nil && !c.ToKagami {
 			return err
 		}
 		planned, ok := c.Rewind.Topics[name]
@@ -36,7 +36,7 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 		p.setStop(t, stop)
 	}
 	for _, requested := range c.Topics {
-		t, err := p.findMirrorTopic(c.Mirror, requested)
+		t, err := findMirrorTopic(p.img, c.Mirror, requested)
 		switch {
 		case err != nil || t.IsMirrored():
 		case t.Stop.RewindTo != c.Rewind.At:
@@ -52,7 +52,7 @@ func (p *plan) rewindTopics(c messages.StopMirrorTopics, changed map[string]mess
 }
 
 // restoreConfigs returns a copy of t with the configs that it has set.
-func (p *plan) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *metadata.Topic {
+func (p *stopPlanner) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *metadata.Topic {
 	restored := *t
 	restored.Configs = maps.Clone(t.Configs)
 	restored.Sync.Copied = slices.Clone(t.Sync.Copied)

@@ -5,12 +5,8 @@ package controller
 
 import (
 	"cmp"
-	"fmt"
-	"maps"
-	"regexp"
 	"slices"
 
-	"kagami/fsm/cycle"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -20,7 +16,7 @@ type targetTopicChange func(messages.TargetTopic) messages.TargetTopic
 
 // changeTargetTopics stores target with a change of the named topics, unless it is nil.
 // The new revision rejects whatever the feed has decided before.
-func (p *plan) changeTargetTopics(target *metadata.Target, names []string, change targetTopicChange) {
+func changeTargetTopics(out *draft, target *metadata.Target, names []string, change targetTopicChange) {
 	if target == nil || len(names) == 0 {
 		return
 	}
@@ -34,36 +30,13 @@ func (p *plan) changeTargetTopics(target *metadata.Target, names []string, chang
 			topics = append(topics, t)
 		}
 	}
-	p.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Topics: topics})))
-}
-
-// takeFromTarget completes a stop with ToKagami. stopped has the topics that were mirrored until now.
-func (p *plan) takeFromTarget(c messages.StopMirrorTopics, stopped map[string]messages.Desired) {
-	target := p.img.Target(c.Mirror)
-	if !target.Feeds() {
-		return
-	}
-	names := slices.Collect(maps.Keys(stopped))
-	for _, requested := range c.Topics {
-		t, err := p.findMirrorTopic(c.Mirror, requested)
-		if err == nil && target.Moves(t) && p.destination(cycle.ToKagami, t) == cycle.Kagami {
-			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
-			names = append(names, t.Name)
-		}
-	}
-	p.changeTargetTopics(target, names, func(t messages.TargetTopic) messages.TargetTopic {
-		if t.Stage == messages.TargetFed {
-			t.Taken = true
-			t.Rewound = t.Rewound || c.Rewind != nil
-		}
-		return t
-	})
+	out.addRecords(metadata.TargetRecord(changedTarget(target.Target, messages.ChangeTarget{Topics: topics})))
 }
 
 // reclaimTopics makes topics writable that have moved to a target.
-func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
+func (p *targetPlanner) reclaimTopics(c messages.ReclaimTopics) error {
 	for _, name := range c.Topics {
-		t, err := p.findMirrorTopic(c.Mirror, messages.MirrorTopic{Name: name})
+		t, err := findMirrorTopic(p.img, c.Mirror, messages.MirrorTopic{Name: name})
 		if created := p.img.Topic(name); created != nil && p.img.Return(c.Mirror).HasReturned(created) {
 			t, err = created, nil // it need not be in the mirror
 		}
@@ -82,7 +55,7 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 		target = &metadata.Target{Target: target.Target}
 		target.Phase = messages.TargetFeeding
 	}
-	p.changeTargetTopics(target, c.Topics, func(t messages.TargetTopic) messages.TargetTopic {
+	changeTargetTopics(p.draft, target, c.Topics, func(t messages.TargetTopic) messages.TargetTopic {
 		t.Taken = true
 		return t
 	})
@@ -91,12 +64,12 @@ func (p *plan) reclaimTopics(c messages.ReclaimTopics) error {
 
 // forgetMoved is for topics whose mirroring starts. Those that may accept writes on the target count as its own
 // from now on, so that no later failover takes them for complete copies, and only an operator can have them replaced.
-func (p *plan) forgetMoved(mirror string, names []string) {
-	target := p.resumedTarget(mirror)
-	if target == p.img.Target(mirror) { // new topics alone are no reason to store it again
-		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return p.img.Topic(name) == nil })
+func forgetMoved(out *draft, mirror string, names []string) {
+	target := resumedTarget(out.img, mirror)
+	if target == out.img.Target(mirror) { // new topics alone are no reason to store it again
+		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return out.img.Topic(name) == nil })
 	}
-	p.changeTargetTopics(target, names, func(t messages.TargetTopic) messages.TargetTopic {
+	changeTargetTopics(out, target, names, func(t messages.TargetTopic) messages.TargetTopic {
 		if t.Stage != messages.TargetFed {
 			return messages.TargetTopic{}
 		}
@@ -109,31 +82,4 @@ func withAdopted(adopted, added []messages.AdoptedTopic) []messages.AdoptedTopic
 	all := slices.Concat(added, adopted)
 	slices.SortStableFunc(all, func(a, b messages.AdoptedTopic) int { return cmp.Compare(a.Name, b.Name) })
 	return slices.CompactFunc(all, func(a, b messages.AdoptedTopic) bool { return a.Name == b.Name })
-}
-
-// quarantineDeleted removes the copies of the topics that have been deleted on the new source of a reversal. It returns
-// patterns that select new topics with their names.
-func (p *plan) quarantineDeleted(
-	c messages.ReverseMirror, patterns messages.TopicPatterns,
-) (messages.TopicPatterns, error) {
-	patterns = patterns.Restart(c.Deleted)
-	selector, err := patterns.Compile()
-	if err != nil {
-		return patterns, err
-	}
-	for _, name := range c.Deleted {
-		t := p.img.Topic(name)
-		if t == nil || !p.img.Target(c.Mirror).HasHandedOver(t) {
-			return patterns, fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
-		}
-		note := metadata.QuarantinedTopic{
-			Name: name, ID: t.ID, CreatedAt: t.CreatedAt, AtMillis: c.AtMillis, Principal: c.Principal,
-		}
-		p.addRecords(note.Record())
-		p.removeTopic(t)
-		if !selector.Discovers(name) {
-			patterns = patterns.Start([]string{regexp.QuoteMeta(name)}, nil)
-		}
-	}
-	return patterns, nil
 }

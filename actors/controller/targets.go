@@ -1,23 +1,24 @@
 package controller
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 
 	"kagami/fsm/cycle"
-	"kagami/fsm/cycle/locate"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
 
+// targetPlanner starts and changes standing targets and returns.
+type targetPlanner struct {
+	*draft
+}
+
 // startTarget stores a new target.
-func (p *plan) startTarget(c messages.StartTarget) error {
+func (p *targetPlanner) startTarget(c messages.StartTarget) error {
 	t := c.Target
-	if _, err := p.findMirror(t.Mirror); err != nil {
+	if _, err := findMirror(p.img, t.Mirror); err != nil {
 		return err
 	}
 	if t.Return != nil {
@@ -52,92 +53,8 @@ func newTargetRecords(c messages.StartTarget) []metadata.Record {
 	return records
 }
 
-// reverseMirror exchanges a mirror's source and target in one batch.
-func (p *plan) reverseMirror(c messages.ReverseMirror) error {
-	m, err := p.findMirror(c.Mirror)
-	if err != nil {
-		return err
-	}
-	former := p.img.Target(c.Mirror)
-	if former == nil || former.ID != c.TargetID {
-		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
-	}
-	p.leaveSource(m)
-	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
-		return err
-	}
-	names := slices.Sorted(maps.Keys(c.SourceIDs))
-	desired := desiredStates{plan: p, mirror: c.Mirror}
-	positions := locate.Excluding(p.img, c.Mirror, c.Exclude)
-	for _, name := range names {
-		if err := cycle.Decide(positions[name], cycle.Reverse).Err(name); err != nil {
-			return err
-		}
-		t := p.img.Topic(name)
-		if t == nil || t.Mirror != c.Mirror || !former.HasHandedOver(t) {
-			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
-		}
-		start := former.StartAfterReversal(t, c.SourceIDs[name], c.Handovers[name])
-		start.Principal = c.Principal
-		start.OffsetsPending = p.img.Offset()
-		if c.Next.Target.ID != "" {
-			start.Reversal.HandedOverBy = messages.TopicID{}
-		}
-		p.setStart(t.ID, start)
-		p.updateTopicConfig(name, config.MirrorConfigsPending, "true")
-		desired.set(name, messages.DesiredActive)
-	}
-	if c.Next.Target.ID != "" {
-		p.addRecords(newTargetRecords(c.Next)...)
-		if !p.img.Return(c.Mirror).Runs() { // the new target's settings are more recent, and serve the next return too
-			p.addRecords(metadata.SettingsRecord(c.Mirror, true, nil))
-		}
-	} else {
-		p.addRecords(metadata.TargetSettingsRecord(c.Mirror, c.Next.Settings), metadata.RemoveTargetRecord(c.Mirror))
-	}
-	exclude := slices.Clone(c.Exclude)
-	for _, t := range p.img.TopicsOfMirror(c.Mirror) { // a topic of that name on the new source is not theirs
-		_, isReversed := c.SourceIDs[t.Name]
-		mayReturn := positions[t.Name].State.Writes() == cycle.Kagami && !positions[t.Name].Has(cycle.Retired)
-		if !isReversed && !mayReturn && !slices.Contains(c.Deleted, t.Name) {
-			exclude = append(exclude, regexp.QuoteMeta(t.Name))
-		}
-	}
-	patterns, err := p.quarantineDeleted(c, m.Patterns().Restart(names))
-	if err != nil {
-		return err
-	}
-	return p.storePatterns(m, patterns.Retire(exclude))
-}
-
-// replaceSource gives a mirror the connection settings of another cluster, and makes it expect that cluster's ID.
-func (p *plan) replaceSource(m *metadata.Mirror, settings map[string]string, clusterID string) error {
-	change := messages.ResourceChange{Type: messages.ResourceClusterMirror, Name: m.Name}
-	for _, key := range config.Mirror().Names() {
-		value, given := settings[key]
-		switch _, stored := m.Configs[key]; {
-		case !config.ReachesSource(key):
-		case given:
-			change.Changes = append(change.Changes, messages.ConfigChange{
-				Name:  key,
-				Op:    messages.ConfigSet,
-				Value: &value,
-			})
-		case stored:
-			change.Changes = append(change.Changes, messages.ConfigChange{Name: key, Op: messages.ConfigDelete})
-		}
-	}
-	r, updated, err := p.changeConfigs(change, messages.AlterConfigs{})
-	if err != nil {
-		return err
-	}
-	updated[config.MirrorSourceClusterID] = clusterID
-	p.addConfigRecords(change.Type, m.Name, r.valuesBeforeChange(), updated)
-	return nil
-}
-
 // changeTarget updates a running target.
-func (p *plan) changeTarget(c messages.ChangeTarget) error {
+func (p *targetPlanner) changeTarget(c messages.ChangeTarget) error {
 	if len(c.Promoted) > 0 || (c.CaughtUp && !metadata.FindTarget(p.img, c.Mirror, c.ID).Runs()) {
 		return p.changeEndedTarget(c)
 	}
@@ -190,23 +107,23 @@ func (p *plan) changeTarget(c messages.ChangeTarget) error {
 	// A removal makes the topics writable here even if the target is unreachable, unless they may accept writes there.
 	for _, t := range p.img.TopicsOfMirror(c.Mirror) {
 		isInterrupted := !next.Feeds() && next.Moves(t) && next.Topic(t).Stage == stored.Topic(t).Stage
-		if isInterrupted && p.destination(cycle.Remove, t) == cycle.Kagami {
+		if isInterrupted && destinationAfter(p.img, cycle.Remove, t) == cycle.Kagami {
 			p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
 		}
 	}
 	if c.Topics != nil {
-		p.removeAfterTarget(next)
+		removeAfterTarget(p.draft, next)
 	}
 	return nil
 }
 
 // mayLeaveAdoption reports whether an operator has excluded a topic of which the target still has its own, unchanged
 // copy.
-func (p *plan) mayLeaveAdoption(t *metadata.Topic) bool {
-	if !p.img.Target(t.Mirror).KeepsEarlierCopy(t) {
+func mayLeaveAdoption(img *metadata.Image, t *metadata.Topic) bool {
+	if !img.Target(t.Mirror).KeepsEarlierCopy(t) {
 		return false
 	}
-	selector, err := p.img.Mirror(t.Mirror).Patterns().Compile()
+	selector, err := img.Mirror(t.Mirror).Patterns().Compile()
 	return err == nil && selector.Exclude.Match(t.Name)
 }
 

@@ -13,14 +13,27 @@ import (
 	"kagami/persistence/metadata"
 )
 
+// topicPlanner creates, grows and deletes topics.
+type topicPlanner struct {
+	*draft
+	newID    func() messages.TopicID
+	assigner *replicaAssigner
+
+	newTopics map[string]struct{}           // names of the topics that this command creates
+	newIDs    map[messages.TopicID]struct{} // ids of the topics that this command creates
+	// collisionKeys maps each topic name with '.' replaced by '_' to the real name, to find names
+	// that would collide in metrics. It is built on first use.
+	collisionKeys map[string]string
+}
+
 // partitionsMax limits the partitions of a topic, so that creating it stays within
 // CommandRecordsMax.
 const partitionsMax = 100_000
 
-func (p *plan) createTopics(c messages.CreateTopics) {
+func (p *topicPlanner) createTopics(c messages.CreateTopics) {
 	for _, t := range c.Topics {
 		if _, ok := internalTopics[t.Name]; ok {
-			t = p.internalTopic(t.Name)
+			t = p.assigner.internalTopic(t.Name)
 		} else if messages.IsInternalTopic(t.Name) {
 			p.addResult(t.Name, fmt.Errorf("%w: %s is reserved for internal use", messages.ErrInvalidTopic, t.Name))
 			continue
@@ -42,18 +55,18 @@ func (p *plan) createTopics(c messages.CreateTopics) {
 }
 
 // createTopic validates a new topic and adds its records.
-func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
+func (p *topicPlanner) createTopic(t messages.NewTopic) (messages.Item, error) {
 	if err := p.checkNewTopic(t); err != nil {
 		return messages.Item{}, err
 	}
 	if t.ID.IsZero() {
-		t.ID = p.env.newID()
-	} else if live := len(p.layout().Eligible); int(t.ReplicationFactor) > live {
+		t.ID = p.newID()
+	} else if live := len(p.assigner.layout().Eligible); int(t.ReplicationFactor) > live {
 		return messages.Item{},
 			fmt.Errorf("%w: %s live and not cordoned, and a topic with a given id needs all of its %d replicas",
 				messages.ErrInvalidReplication, plural.Phrase(live, "node is", "nodes are"), t.ReplicationFactor)
 	}
-	assignment, err := p.assignReplicas(t)
+	assignment, err := p.assigner.assignReplicas(t)
 	if err != nil {
 		return messages.Item{}, err
 	}
@@ -70,11 +83,22 @@ func (p *plan) createTopic(t messages.NewTopic) (messages.Item, error) {
 	return messages.Item{TopicID: t.ID, Partitions: int32(len(assignment)), Replication: int16(len(assignment[0]))}, nil
 }
 
-func (p *plan) checkNewTopic(t messages.NewTopic) error {
+func (p *topicPlanner) createInternalTopic(name string) error {
+	_, err := p.createTopic(p.assigner.internalTopic(name))
+	return err
+}
+
+// isNew reports whether this command has created a topic with the given name.
+func (p *topicPlanner) isNew(name string) bool {
+	_, created := p.newTopics[name]
+	return created
+}
+
+func (p *topicPlanner) checkNewTopic(t messages.NewTopic) error {
 	if err := messages.CheckTopicName(t.Name); err != nil {
 		return err
 	}
-	if _, ours := p.newTopics[t.Name]; ours || p.img.Topic(t.Name) != nil {
+	if p.isNew(t.Name) || p.img.Topic(t.Name) != nil {
 		return fmt.Errorf("%w: topic %s", messages.ErrTopicExists, t.Name)
 	}
 	if t.ID.IsZero() {
@@ -96,7 +120,7 @@ func (p *plan) checkNewTopic(t messages.NewTopic) error {
 // checkCollision rejects a topic name that differs from an existing one only in '.' and '_', as
 // Kafka does to keep metric names unique. Mirror topics skip this check, because two sources may
 // legitimately use such names.
-func (p *plan) checkCollision(name string) error {
+func (p *topicPlanner) checkCollision(name string) error {
 	if other, ok := p.topicsByCollisionKey()[collisionKey(name)]; ok && other != name {
 		return fmt.Errorf("%w: topic name %s collides with topic %s: they differ only in '.' and '_'",
 			messages.ErrInvalidTopic, name, other)
@@ -104,7 +128,7 @@ func (p *plan) checkCollision(name string) error {
 	return nil
 }
 
-func (p *plan) topicsByCollisionKey() map[string]string {
+func (p *topicPlanner) topicsByCollisionKey() map[string]string {
 	if p.collisionKeys == nil {
 		p.collisionKeys = make(map[string]string)
 		for _, t := range p.img.Topics() {
@@ -114,7 +138,7 @@ func (p *plan) topicsByCollisionKey() map[string]string {
 	return p.collisionKeys
 }
 
-func (p *plan) reserveTopicNameAndID(name string, id messages.TopicID) {
+func (p *topicPlanner) reserveTopicNameAndID(name string, id messages.TopicID) {
 	if p.newTopics == nil {
 		p.newTopics = make(map[string]struct{})
 		p.newIDs = make(map[messages.TopicID]struct{})
@@ -124,7 +148,7 @@ func (p *plan) reserveTopicNameAndID(name string, id messages.TopicID) {
 	p.topicsByCollisionKey()[collisionKey(name)] = name
 }
 
-func (p *plan) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
+func (p *topicPlanner) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
 	r := wire.NewPtrTopicRecord()
 	r.Name = t.Name
 	r.TopicID = t.ID
@@ -136,114 +160,13 @@ func (p *plan) addTopic(t messages.NewTopic, assignment [][]messages.NodeID) {
 
 // addPartition adds a partition that its first replica leads in epoch 0. If the client has assigned the replicas,
 // they keep their order. A single replica has no order, and may still be joined by others when the cluster grows.
-func (p *plan) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID, assigned bool) {
+func (p *topicPlanner) addPartition(id messages.TopicID, n int32, replicas []messages.NodeID, assigned bool) {
 	p.addRecords(metadata.PartitionRecord(id, n, metadata.Partition{
 		Leader:   replicas[0],
 		Replicas: replicas,
 		ISR:      replicas,
 		Manual:   assigned && len(replicas) > 1,
 	}))
-}
-
-// assignReplicas returns the replicas of every partition of a new topic.
-func (p *plan) assignReplicas(t messages.NewTopic) ([][]messages.NodeID, error) {
-	if len(t.Assignment) > 0 {
-		return p.assignManually(t)
-	}
-	count := t.Partitions
-	factor := int(t.ReplicationFactor)
-	if count == -1 {
-		count = int32(p.settings().Int(config.NumPartitions))
-	}
-	if count < 1 || count > partitionsMax {
-		return nil, fmt.Errorf("%w: %d, want 1 to %d, or -1 for the default",
-			messages.ErrInvalidPartitions, t.Partitions, partitionsMax)
-	}
-	if factor == -1 {
-		factor = p.fitToCluster(p.settings().Int(config.DefaultReplicationFactor))
-	}
-	if err := p.checkReplicationFactor(factor); err != nil {
-		return nil, err
-	}
-	if err := p.reservePartitions(t.Name, int(count)); err != nil {
-		return nil, err
-	}
-	out := make([][]messages.NodeID, count)
-	for n := range out {
-		out[n] = p.chooseReplicas(t.Name, t.ID, int32(n), factor)
-	}
-	return out, nil
-}
-
-// fitToCluster caps a replication factor at the number of nodes that can be assigned a replica,
-// including those that are down.
-func (p *plan) fitToCluster(factor int) int {
-	return min(factor, max(1, len(p.layout().Eligible)+len(p.downNodes())))
-}
-
-func (p *plan) checkReplicationFactor(factor int) error {
-	switch {
-	case factor < 1:
-		return fmt.Errorf("%w: %d, want at least 1, or -1 for the default", messages.ErrInvalidReplication, factor)
-	case len(p.layout().Eligible) == 0:
-		return fmt.Errorf("%w: no node is live and not cordoned", messages.ErrInvalidReplication)
-	case factor > p.fitToCluster(factor):
-		return fmt.Errorf("%w: %s wanted, but the cluster has %s not cordoned",
-			messages.ErrInvalidReplication, plural.Count(factor, "replica"),
-			plural.Phrase(p.fitToCluster(factor), "node that is", "nodes that are"))
-	}
-	return nil
-}
-
-func (p *plan) assignManually(t messages.NewTopic) ([][]messages.NodeID, error) {
-	if t.Partitions != -1 || t.ReplicationFactor != -1 {
-		return nil, fmt.Errorf("%w: with an assignment, partitions and replication factor must be -1",
-			messages.ErrInvalidRequest)
-	}
-	if err := p.reservePartitions(t.Name, len(t.Assignment)); err != nil {
-		return nil, err
-	}
-	out := make([][]messages.NodeID, len(t.Assignment))
-	for n := range out {
-		replicas, ok := t.Assignment[int32(n)]
-		if !ok {
-			return nil, fmt.Errorf("%w: partitions must be numbered consecutively from 0, but %d is missing",
-				messages.ErrInvalidAssignment, n)
-		}
-		if len(replicas) != len(t.Assignment[0]) {
-			return nil, fmt.Errorf("%w: partition %d has %s, partition 0 has %d",
-				messages.ErrInvalidAssignment, n, plural.Count(len(replicas), "replica"), len(t.Assignment[0]))
-		}
-		for _, id := range replicas {
-			// KIP-1279 has its own error for a topic with a given ID and an inactive replica.
-			if !t.ID.IsZero() && p.img.Node(id) != nil && !slices.Contains(p.env.live, id) {
-				return nil, fmt.Errorf("%w: node %d is not live, and a topic with a given id needs all of its replicas",
-					messages.ErrInvalidReplication, id)
-			}
-		}
-		if err := p.checkReplicas(n, replicas); err != nil {
-			return nil, err
-		}
-		out[n] = replicas
-	}
-	return out, nil
-}
-
-func (p *plan) checkReplicas(partition int, replicas []messages.NodeID) error {
-	if len(replicas) == 0 {
-		return fmt.Errorf("%w: partition %d has no replicas", messages.ErrInvalidAssignment, partition)
-	}
-	for i, n := range replicas {
-		switch {
-		case slices.Contains(replicas[:i], n):
-			return fmt.Errorf("%w: partition %d names node %d twice", messages.ErrInvalidAssignment, partition, n)
-		case p.img.Cordoned(n):
-			return cordonedError(n)
-		case !slices.Contains(p.env.live, n):
-			return fmt.Errorf("%w: node %d of partition %d is not live", messages.ErrInvalidAssignment, n, partition)
-		}
-	}
-	return nil
 }
 
 // newTopicConfigs validates the configs in a CreateTopics request.
@@ -261,7 +184,7 @@ func newTopicConfigs(given map[string]*string) (map[string]string, error) {
 	return values, config.Topic().Validate(values)
 }
 
-func (p *plan) deleteTopics(c messages.DeleteTopics) {
+func (p *topicPlanner) deleteTopics(c messages.DeleteTopics) {
 	removed := make(map[messages.TopicID]bool)
 	one := func(t *metadata.Topic, name string, missing error) {
 		item := messages.Item{Name: name}
@@ -271,7 +194,7 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 		case messages.IsInternalTopic(t.Name):
 			item.TopicID = t.ID
 			item.Err = fmt.Errorf("%w: internal topic %s cannot be deleted", messages.ErrInvalidRequest, t.Name)
-		case checkNotFed(t) != nil && !p.mayLeaveAdoption(t):
+		case checkNotFed(t) != nil && !mayLeaveAdoption(p.img, t):
 			item.TopicID = t.ID
 			item.Err = checkNotFed(t)
 		default:
@@ -290,7 +213,7 @@ func (p *plan) deleteTopics(c messages.DeleteTopics) {
 	}
 }
 
-func (p *plan) createPartitions(c messages.CreatePartitions) {
+func (p *topicPlanner) createPartitions(c messages.CreatePartitions) {
 	done := make(map[string]bool)
 	for _, want := range c.Topics {
 		t := p.img.Topic(want.Topic)
@@ -315,7 +238,7 @@ func (p *plan) createPartitions(c messages.CreatePartitions) {
 	}
 }
 
-func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror bool) error {
+func (p *topicPlanner) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror bool) error {
 	switch {
 	case t == nil:
 		return fmt.Errorf("%w: topic %q", messages.ErrUnknownTopicOrPartition, want.Topic)
@@ -337,19 +260,19 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 		return err
 	}
 	first := int32(len(t.Partitions))
-	if err := p.reservePartitions(t.Name, int(want.Count-first)); err != nil {
+	if err := p.assigner.reservePartitions(t.Name, int(want.Count-first)); err != nil {
 		return err
 	}
 	factor := len(t.Partitions[0].Intended())
 	if mirror {
-		factor = p.fitToCluster(factor) // the partitions must be mirrored now, and gain replicas later
+		factor = p.assigner.fitToCluster(factor) // the partitions must be mirrored now, and gain replicas later
 	}
 	if want.Assignment == nil {
-		if err := p.checkReplicationFactor(factor); err != nil {
+		if err := p.assigner.checkReplicationFactor(factor); err != nil {
 			return err
 		}
 		for n := first; n < want.Count; n++ {
-			p.addPartition(t.ID, n, p.chooseReplicas(t.Name, t.ID, n, factor), false)
+			p.addPartition(t.ID, n, p.assigner.chooseReplicas(t.Name, t.ID, n, factor), false)
 		}
 		return nil
 	}
@@ -364,7 +287,7 @@ func (p *plan) growTopic(t *metadata.Topic, want messages.PartitionCount, mirror
 			return fmt.Errorf("%w: partition %d has %s, the topic has %d",
 				messages.ErrInvalidAssignment, n, plural.Count(len(replicas), "replica"), factor)
 		}
-		if err := p.checkReplicas(int(n), replicas); err != nil {
+		if err := p.assigner.checkReplicas(int(n), replicas); err != nil {
 			return err
 		}
 		p.addPartition(t.ID, n, replicas, true)

@@ -13,16 +13,16 @@ import (
 )
 
 // undoFailover starts stopped topics again, and gives those that had moved to the target back to its feed.
-func (p *plan) undoFailover(c messages.UndoFailover) error {
-	m, err := p.findMirror(c.Start.Mirror)
+func (p *startPlanner) undoFailover(c messages.UndoFailover) error {
+	m, err := findMirror(p.img, c.Start.Mirror)
 	if err != nil {
 		return err
 	}
-	desired := desiredStates{plan: p, mirror: m.Name}
+	desired := desiredStates{out: p.draft, mirror: m.Name}
 	var names []string
 	relocked := map[string]bool{}
 	for _, requested := range c.Start.Topics {
-		t, err := p.findMirrorTopic(m.Name, messages.MirrorTopic{Name: requested.Name})
+		t, err := findMirrorTopic(p.img, m.Name, messages.MirrorTopic{Name: requested.Name})
 		if err != nil {
 			return err
 		}
@@ -39,14 +39,14 @@ func (p *plan) undoFailover(c messages.UndoFailover) error {
 	if slices.Contains(slices.Collect(maps.Values(relocked)), true) {
 		p.feedAgain(p.img.Target(m.Name), relocked)
 	} else {
-		p.forgetMoved(m.Name, names)
+		forgetMoved(p.draft, m.Name, names)
 	}
 	return p.storePatterns(m, m.Patterns().Restart(names))
 }
 
 // feedAgain makes a target adopt the topics that it had taken over, even if it has finished. relocked has all topics of
 // an undo, and says which of them have been locked there again.
-func (p *plan) feedAgain(target *metadata.Target, relocked map[string]bool) {
+func (p *startPlanner) feedAgain(target *metadata.Target, relocked map[string]bool) {
 	var change messages.ChangeTarget
 	if target.Phase == messages.TargetFinished {
 		change.Phase = messages.TargetFeeding

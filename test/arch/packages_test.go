@@ -89,9 +89,9 @@ func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
 
 // A type with many methods shares its state among too many concerns. The methods of an embedded type
 // count only for that type, because they cannot reach the outer one's state.
-func TestStorageReplicaAndFetchTypesDeclareAtMost70Methods(t *testing.T) {
+func TestCoreTypesDeclareAtMost70Methods(t *testing.T) {
 	for _, p := range packages(t) {
-		if !within(p.path(), "persistence cluster/replica fetch") {
+		if !within(p.path(), "actors/controller cluster/replica fetch persistence") {
 			continue
 		}
 		methods := map[string]int{}
