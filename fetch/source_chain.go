@@ -19,11 +19,7 @@ const TraceTimeout = 2 * time.Second
 func (s *Source) traceChains(ctx context.Context, m Mirrors, downstream []string) {
 	var names []string
 	for name, sm := range m.Mirrors {
-		running := false
-		for _, p := range sm.Partitions {
-			running = running || p.State != messages.StateStopped.String()
-		}
-		if running && sm.SourceClusterID != "" && !slices.Contains(downstream, sm.SourceClusterID) {
+		if len(sm.running) > 0 && sm.SourceClusterID != "" && !slices.Contains(downstream, sm.SourceClusterID) {
 			names = append(names, name)
 		}
 	}

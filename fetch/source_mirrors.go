@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -27,6 +28,9 @@ type Mirrors struct {
 	Unlisted map[string]UnlistedTopic
 	// listed has all of the source's topics. It is nil if the source does not support cluster mirroring.
 	listed map[string]bool
+	// epochs caches a stoppedEpochs by epochsQuery, unless it is nil. The partitions that start together share one
+	// Mirrors, and each needs the epochs of its whole topic.
+	epochs *sync.Map
 }
 
 // Lacks reports whether the source is known not to have a topic.
@@ -49,6 +53,8 @@ type SourceMirror struct {
 	Orphaned, Written map[string]bool
 	// Upstream says where the topics come from. It is nil if the mirror reads from a downstream cluster, or may do so.
 	Upstream *messages.Upstream
+
+	running map[string]int32 // by topic, one of its partitions that are not STOPPED
 }
 
 // MirroredPartition is the source's view of a partition that it mirrors itself.
@@ -66,34 +72,52 @@ type MirroredPartition struct {
 // LastMirrorEpochs returns, for each partition of a topic, the leader epoch of the last batch that
 // the source copied before it stopped mirroring from this cluster. ownID is this cluster's id. If a
 // mirror on the source does not report which cluster it reads from, it is matched by name, as in
-// KIP-1279.
+// KIP-1279. The caller must not modify the result.
 func (m Mirrors) LastMirrorEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
-	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 {
-		return p.LastMirrorEpoch
-	})
+	return m.stoppedEpochs(epochsQuery{mirror, ownID, topic, partitions}).last
 }
 
 // ReachedEpochs is like LastMirrorEpochs, but also counts a later leader epoch of this cluster in which
 // the source was caught up without getting a batch.
 func (m Mirrors) ReachedEpochs(mirror, ownID, topic string, partitions int) messages.Epochs {
-	return m.stoppedEpochs(mirror, ownID, topic, partitions, func(p MirroredPartition) int32 {
-		if p.CompleteEpoch > 0 {
-			return max(p.LastMirrorEpoch, p.CompleteEpoch)
-		}
-		return p.LastMirrorEpoch
-	})
+	return m.stoppedEpochs(epochsQuery{mirror, ownID, topic, partitions}).reached
 }
 
-func (m Mirrors) stoppedEpochs(
-	mirror, ownID, topic string, partitions int, epochOf func(MirroredPartition) int32,
-) messages.Epochs {
-	epochs := slices.Repeat(messages.Epochs{messages.NoEpoch}, partitions)
-	for i := range epochs {
-		if p := m.Stopped(mirror, ownID, messages.TopicPartition{Topic: topic, Partition: int32(i)}); p.State != "" {
-			epochs[i] = epochOf(p)
-		}
+type epochsQuery struct {
+	mirror, ownID, topic string
+	partitions           int
+}
+
+type stoppedEpochs struct{ last, reached messages.Epochs }
+
+func (m Mirrors) stoppedEpochs(q epochsQuery) stoppedEpochs {
+	if m.epochs == nil {
+		return m.collectEpochs(q)
+	}
+	cached, _ := m.epochs.Load(q)
+	epochs, ok := cached.(stoppedEpochs)
+	if !ok {
+		epochs = m.collectEpochs(q)
+		m.epochs.Store(q, epochs)
 	}
 	return epochs
+}
+
+func (m Mirrors) collectEpochs(q epochsQuery) stoppedEpochs {
+	last := slices.Repeat(messages.Epochs{messages.NoEpoch}, q.partitions)
+	reached := slices.Clone(last)
+	for i := range last {
+		p := m.Stopped(q.mirror, q.ownID, messages.TopicPartition{Topic: q.topic, Partition: int32(i)})
+		if p.State == "" {
+			continue
+		}
+		last[i] = p.LastMirrorEpoch
+		reached[i] = p.LastMirrorEpoch
+		if p.CompleteEpoch > 0 {
+			reached[i] = max(p.LastMirrorEpoch, p.CompleteEpoch)
+		}
+	}
+	return stoppedEpochs{last: last, reached: reached}
 }
 
 // Stopped returns the source's STOPPED copy of a partition of this cluster, or the zero value. The other arguments are
@@ -135,21 +159,21 @@ func (m Mirrors) CheckLoop(topic string) error {
 	slices.Sort(names)
 	for _, name := range names {
 		sm := m.Mirrors[name]
-		for tp, p := range sm.Partitions {
-			switch {
-			case tp.Topic != topic || p.State == messages.StateStopped.String():
-			case sm.Upstream == nil:
-				return fmt.Errorf("%w: topic %s is in mirror %s on the source, partition %d is %s; stop it there first",
-					ErrMirrorLoop, topic, name, tp.Partition, p.State)
-			case slices.Contains(sm.Upstream.Loops, topic):
-				return fmt.Errorf("%w: topic %s is in mirror %s on the source, which leads back to this cluster; "+
-					"stop it on the cluster that should accept its writes", ErrMirrorLoop, topic, name)
-			case slices.Contains(sm.Upstream.Chains, topic):
-				return nil
-			default:
-				return fmt.Errorf("%w: topic %s is in mirror %s there, and a cluster from which that copies "+
-					"does not answer", ErrLoopUnknown, topic, name)
-			}
+		partition, isRunning := sm.running[topic]
+		switch {
+		case !isRunning:
+		case sm.Upstream == nil:
+			p := sm.Partitions[messages.TopicPartition{Topic: topic, Partition: partition}]
+			return fmt.Errorf("%w: topic %s is in mirror %s on the source, partition %d is %s; stop it there first",
+				ErrMirrorLoop, topic, name, partition, p.State)
+		case slices.Contains(sm.Upstream.Loops, topic):
+			return fmt.Errorf("%w: topic %s is in mirror %s on the source, which leads back to this cluster; "+
+				"stop it on the cluster that should accept its writes", ErrMirrorLoop, topic, name)
+		case slices.Contains(sm.Upstream.Chains, topic):
+			return nil
+		default:
+			return fmt.Errorf("%w: topic %s is in mirror %s there, and a cluster from which that copies "+
+				"does not answer", ErrLoopUnknown, topic, name)
 		}
 	}
 	return m.checkLoopByTopicConfig(topic)
@@ -246,7 +270,7 @@ var errMixedSource = errors.New("only some source brokers support DescribeCluste
 	"an upgrade may be in progress")
 
 func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
-	out := Mirrors{Mirrors: make(map[string]SourceMirror)}
+	out := Mirrors{Mirrors: make(map[string]SourceMirror), epochs: &sync.Map{}}
 	brokers, err := s.Brokers(ctx)
 	if err != nil {
 		return out, err
@@ -278,6 +302,13 @@ func (s *Source) describeMirrors(ctx context.Context) (Mirrors, error) {
 		return Mirrors{}, errMixedSource
 	}
 	out.Supported = supporting > 0
+	for _, sm := range out.Mirrors {
+		for tp, p := range sm.Partitions {
+			if p.State != messages.StateStopped.String() {
+				sm.running[tp.Topic] = tp.Partition
+			}
+		}
+	}
 	return out, nil
 }
 
@@ -329,6 +360,7 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 			Partitions:      make(map[messages.TopicPartition]MirroredPartition),
 			StartOffsets:    map[string]messages.StartOffsets{},
 		}
+		sm.running = map[string]int32{}
 		sm.Orphaned = map[string]bool{}
 		sm.Written = map[string]bool{}
 		into[m.MirrorName] = sm

@@ -81,6 +81,14 @@ func TestLastMirrorEpochsCountOnlyForACopyOfThisCluster(t *testing.T) {
 	}
 }
 
+func TestPartitionsOfATopicShareItsEpochs(t *testing.T) {
+	m, err := newSource(t, startStub(t, 1).Address()).AllMirrors(t.Context())
+	require.NoError(t, err)
+	first := m.ReachedEpochs("m", "ours", "t", 4)
+	require.Same(t, &first[0], &m.ReachedEpochs("m", "ours", "t", 4)[0])
+	require.Len(t, m.ReachedEpochs("m", "ours", "t", 5), 5, "the topic has grown")
+}
+
 func requireLastMirrorEpoch(t *testing.T, want int32, m fetch.Mirrors, tp messages.TopicPartition) {
 	t.Helper()
 	got := m.LastMirrorEpochs("m", "ours", tp.Topic, 4).At(tp.Partition)
