@@ -120,7 +120,7 @@ func NewClient(ctx context.Context, c Config, clientID string, log *zap.Logger, 
 		config: c, clientID: clientID, seeds: c.Bootstrap, timeout: 30 * time.Second, retries: sourceRetries, log: log,
 	}, append(more, kgo.MetadataMinAge(toolMetadataAge))...)
 	if err != nil {
-		return nil, fmt.Errorf("open connection to source %s: %w", c, err)
+		return nil, fmt.Errorf("open connection to %s: %w", c, err)
 	}
 	return client, nil
 }

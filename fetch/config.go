@@ -97,7 +97,7 @@ func parseBootstrap(list string) ([]string, error) {
 		}
 	}
 	if len(out) == 0 && len(errs) == 0 {
-		errs = append(errs, invalidBootstrap("is required: set it to the host:port of at least one source broker"))
+		errs = append(errs, invalidBootstrap("is required: set it to the host:port of at least one broker"))
 	}
 	return out, errors.Join(errs...)
 }

@@ -55,7 +55,7 @@ func newConnection(ctx context.Context, cfg WorkerConfig, log *zap.Logger) (*con
 	measured.received = &c.received
 	client, err := newClient(ctx, measured)
 	if err != nil {
-		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Address, err)
+		return nil, fmt.Errorf("open connection to %s: %w", cfg.Address, err)
 	}
 	c.client = client
 	return c, nil

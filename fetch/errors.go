@@ -25,7 +25,7 @@ var (
 	// ErrSourceRange means that the source rejects an offset that lies within its log.
 	ErrSourceRange = errors.New("source rejects an offset that is within its log")
 	// ErrUnsupported means that the source does not support the request.
-	ErrUnsupported = errors.New("not supported by the source")
+	ErrUnsupported = errors.New("not supported by the remote cluster")
 	// ErrMirrorLoop means that the topic is itself a mirror topic on the source, or that the
 	// source is this cluster. It is not retried.
 	ErrMirrorLoop = errors.New("mirror loop")
@@ -41,7 +41,7 @@ var (
 	// ErrWrongCluster means that the cluster at the source's address does not have the stored cluster id.
 	ErrWrongCluster = errors.New("not the source of this mirror")
 	// ErrClosed means that the Worker or Source has been closed.
-	ErrClosed = errors.New("the fetcher or source connection is closed")
+	ErrClosed = errors.New("the fetcher or its connection is closed")
 )
 
 // CorruptError describes an invalid batch in a source partition.
@@ -72,7 +72,7 @@ type CodeError struct {
 
 // Error returns the request, the name of the error code and the source's message.
 func (e *CodeError) Error() string {
-	out := fmt.Sprintf("%s failed on the source with %s (%d)", e.Request, wire.ErrorName(e.Code), e.Code)
+	out := fmt.Sprintf("%s failed on the remote cluster with %s (%d)", e.Request, wire.ErrorName(e.Code), e.Code)
 	if e.Text != "" {
 		out += ": " + e.Text
 	}
@@ -172,7 +172,7 @@ type ConnectionError struct {
 // Error includes the broker's advertised address, which helps to diagnose a listener that is
 // unreachable from this node.
 func (e *ConnectionError) Error() string {
-	out := fmt.Sprintf("%s to source %s: %v", e.Request, e.Address, ExplainClosed(e.Err))
+	out := fmt.Sprintf("%s to %s: %v", e.Request, e.Address, ExplainClosed(e.Err))
 	if advice := auth.Advice(e.Err); advice != "" {
 		out += " (" + advice + ")"
 	}
@@ -191,7 +191,7 @@ func ExplainClosed(err error) error {
 	return err
 }
 
-var errNotInResponse = errors.New("the source's response lacks the requested item")
+var errNotInResponse = errors.New("the response lacks the requested item")
 
 // IsUnknownTopic reports whether the source returned UNKNOWN_TOPIC_OR_PARTITION. A broker with
 // stale metadata returns that too, so list all topics before concluding that the topic was

@@ -39,7 +39,7 @@ func checkRange(what string, value, highest int64) error {
 	}
 	return &messages.HoldError{
 		Hold: messages.HoldSourceInvalid,
-		Detail: fmt.Sprintf("the source reports the %s %d, but only values from -1 to %d are valid",
+		Detail: fmt.Sprintf("the remote cluster reports the %s %d, but only values from -1 to %d are valid",
 			what, value, highest),
 	}
 }

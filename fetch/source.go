@@ -41,7 +41,8 @@ type SourceConfig struct {
 // concurrent use. Create a new Source when the mirror's connection settings change.
 //
 // Methods return a *ConnectionError if there was no response and a *CodeError for a Kafka error
-// code. Errors for individual topics or groups are part of the results.
+// code. Errors for individual topics or groups are part of the results. The client of a target uses
+// a Source too, so an error that it can get must not call the cluster "the source".
 type Source struct {
 	cfg    SourceConfig
 	client *kgo.Client
@@ -77,7 +78,7 @@ func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
 		timeout: cfg.RequestTimeout, retries: sourceRetries, received: received, log: cfg.Log,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open connection to source %s: %w", cfg.Source, err)
+		return nil, fmt.Errorf("open connection to %s: %w", cfg.Source, err)
 	}
 	if cfg.Seeds != nil {
 		cfg.Seeds.add(client)
@@ -203,7 +204,7 @@ func clusterFromMetadata(resp *kmsg.MetadataResponse) (Cluster, error) {
 		c.ID = *resp.ClusterID
 	}
 	if len(c.ID) > clusterIDBytesMax {
-		return Cluster{}, fmt.Errorf("the source reports a cluster id of %d bytes, but at most %d are valid",
+		return Cluster{}, fmt.Errorf("the remote cluster reports a cluster id of %d bytes, but at most %d are valid",
 			len(c.ID), clusterIDBytesMax)
 	}
 	byID := make(map[int32]Broker, len(resp.Brokers))

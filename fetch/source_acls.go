@@ -13,7 +13,7 @@ import (
 )
 
 // ErrSecurityDisabled means that the source has no authorizer and therefore no ACLs.
-var ErrSecurityDisabled = errors.New("the source has no authorizer")
+var ErrSecurityDisabled = errors.New("the remote cluster has no authorizer")
 
 // SourceACL is an ACL binding on the source. Its enums use the Kafka protocol's codes.
 type SourceACL struct {

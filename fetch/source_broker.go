@@ -15,7 +15,7 @@ import (
 func (s *Source) BrokerSettings(
 	ctx context.Context, brokers []Broker, names []string,
 ) (values map[string]*string, err error) {
-	err = s.connectionError("DescribeConfigs", errors.New("the source's metadata lists no brokers"))
+	err = s.connectionError("DescribeConfigs", errors.New("the metadata lists no brokers"))
 	for _, b := range brokers {
 		values, err = s.settingsOf(ctx, b, names)
 		if err == nil || IsDenied(err) {
@@ -35,7 +35,7 @@ func (s *Source) settingsOf(ctx context.Context, b Broker, names []string) (map[
 		return nil, err
 	}
 	if len(resp.Resources) != 1 {
-		return nil, errors.New("the source's response to DescribeConfigs does not describe the broker")
+		return nil, errors.New("the response to DescribeConfigs does not describe the broker")
 	}
 	r := resp.Resources[0]
 	values := map[string]*string{}

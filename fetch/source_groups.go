@@ -151,7 +151,7 @@ func committedOffsets(fetched kadm.OffsetResponses) map[messages.TopicPartition]
 func (s *Source) SupportsShareGroups(ctx context.Context, brokers []Broker) (bool, error) {
 	if len(brokers) == 0 {
 		return false, s.connectionError("DescribeShareGroupOffsets",
-			errors.New("the source's metadata lists no brokers"))
+			errors.New("the metadata lists no brokers"))
 	}
 	key := kmsg.NewPtrDescribeShareGroupOffsetsRequest().Key()
 	return s.supportsAPI(ctx, s.client.Broker(int(brokers[0].ID)), brokers[0], key)

@@ -21,7 +21,7 @@ const readWaitMillis = 500
 
 // errNotReadable means that the source cannot serve an offset yet, so the logs must be compared
 // later.
-var errNotReadable = errors.New("the source does not serve this offset yet: its high watermark is behind, " +
+var errNotReadable = errors.New("the leader does not serve this offset yet: its high watermark is behind, " +
 	"or it throttles the mirror")
 
 // sourceLog reads one partition from its leader on the source, outside any fetch session.

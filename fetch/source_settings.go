@@ -37,7 +37,7 @@ func (s *Source) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, 
 	}
 	// A managed service may close the connection instead of returning an error.
 	if _, failed := s.supportsAPI(ctx, s.client, Broker{}, req.Key()); failed == nil {
-		return nil, fmt.Errorf("the source does not respond to %s: %w", name, err)
+		return nil, fmt.Errorf("the remote cluster does not respond to %s: %w", name, err)
 	}
 	return nil, s.connectionError(name, err)
 }

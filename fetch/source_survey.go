@@ -20,7 +20,7 @@ const (
 	surveyPatience = time.Second
 )
 
-var errBrokersDisagree = errors.New("the source's brokers report different ids for the topic")
+var errBrokersDisagree = errors.New("the brokers report different ids for the topic")
 
 // Survey is like [Source.Topics], but asks two brokers, different ones on each call, and merges
 // their answers: it reports every topic and partition that either knows, with the leader that has

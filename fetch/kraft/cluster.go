@@ -133,13 +133,8 @@ func codeError(what string, code int16, text *string) error {
 	return fmt.Errorf("%s: %w", what, kerr.ErrorForCode(code))
 }
 
-// Explain returns an error's text for the operator. It replaces "source" with "target", because the
-// errors of package fetch call every remote cluster the source. An error that really means it says "the mirror's
-// source".
-func Explain(err error) string {
-	return strings.NewReplacer("the source", "the target", " source broker", " broker", " to source ", " to ", "\n",
-		"; ").Replace(err.Error())
-}
+// Explain returns the text of an error, which may join several, in one line.
+func Explain(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
 // explainedError is an error code with the server's message in place of the generic description.
 type explainedError struct {

@@ -402,7 +402,7 @@ func revokeEachPermission(t *testing.T, w *permissionsFixture) {
 	missed = w.appendRecords()
 	w.awaitRefreshes()
 	for _, topic := range []string{permissionsTopic, "sr-gone"} {
-		w.awaitError(topic, "failed on the source with")
+		w.awaitError(topic, "failed on the remote cluster with")
 	}
 	got, err := w.b.TopicEnds(w.ctx, permissionsTopic)
 	require.NoError(t, err)
