@@ -213,6 +213,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.JumpTo = p.Jump.To
 	d.Hold = string(p.State.Hold)
 	d.Damaged = p.Protection.Damaged
+	d.Replacement = string(p.Protection.Replacement)
 	d.ErrorText = p.State.Error
 	d.RetryAttempt = p.State.RetryAttempt
 	d.CutRecords = p.State.TruncatedRecords

@@ -331,11 +331,10 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 
 // findReplaced returns findings, because an outage of the source would hide the partitions' own reasons.
 func findReplaced(partitions []DescribedPartition, topics *messages.Patterns) (found []protection.Finding) {
-	replaced := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
-	recopying := protection.Finding{Kind: protection.KindRecopying, Text: protection.RecopiedLog}
-	for _, f := range []protection.Finding{replaced, recopying} {
+	for _, replacement := range []protection.Replacement{protection.ReplacedLog, protection.RecopiedLog} {
+		f := replacement.Finding()
 		for _, p := range partitions {
-			applies := p.Protection.Level != protection.FailedOver && p.Protection.HasReplacement(f.Text)
+			applies := p.Protection.Level != protection.FailedOver && p.Protection.Replacement == replacement
 			if applies && topics.Match(p.Topic) && !f.Names(p.Topic) {
 				f.Topics = append(f.Topics, p.Topic)
 			}

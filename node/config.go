@@ -179,9 +179,9 @@ func parseConfig(static map[string]string) (Config, error) {
 		snapshotBytes:     v.Int64(config.MetadataSnapshotBytes),
 		retentionInterval: time.Duration(v.Int64("log.retention.check.interval.ms")) * time.Millisecond,
 	}
-	reported := fmt.Sprint(err)
+	isRejected := err != nil
 	invalid := func(key, reason string) {
-		if strings.Contains(reported, ": "+key+": ") {
+		if value, isSet := static[key]; isRejected && isSet && config.Broker().Check(key, value) != nil {
 			return // ValidateFile has already reported this key
 		}
 		errs = append(errs, fmt.Errorf("%w: %s=%s: %s", ErrConfigValue, key, v.String(key), reason))

@@ -62,11 +62,12 @@ func (n *Node) Report(name string) *protection.Report {
 	n.Points.AddToReport(r, name, n.ProtectionLimits().RPO)
 	n.Rewinds.AddToReport(r, name)
 	if at, result, ok := strings.Cut(m.Configs[config.MirrorLastDrill], " "); ok && !failedOver {
-		text := protection.DrillPrefix + result + " at " + at
+		text := "the last drill " + result + " at " + at
 		if result == "unused" {
 			text = "the last drill, at " + at + ", tested nothing, because no application used its copy"
 		}
-		r.Findings = append(r.Findings, protection.Finding{Kind: protection.KindDrill, Text: text})
+		note := protection.Finding{Kind: protection.KindDrill, Text: text, Passed: result == "passed"}
+		r.Findings = append(r.Findings, note)
 	}
 	r.Findings = append(r.Findings, n.fileFindings(image, name)...)
 	if n.config.Custody != nil {

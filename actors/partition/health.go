@@ -48,7 +48,7 @@ type Health struct {
 	Cause string
 	// Replacement is protection.RecopiedLog or protection.ReplacedLog if the log lacks records that were to be copied
 	// again. With the former, SeenLag leaves out those records, because a failover would not lose them.
-	Replacement string
+	Replacement protection.Replacement
 	// MustJump means that a stop would make an offset jump whatever the settings.
 	MustJump bool
 

@@ -142,7 +142,7 @@ func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n, _ := l.replace(t)
 			before := protection.RecopiedLog
-			after := ""
+			var after protection.Replacement
 			if l.incomplete {
 				before = protection.ReplacedLog
 				after = protection.ReplacedLog

@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"slices"
-	"strings"
 	"time"
 
 	"kagami/client"
@@ -107,9 +106,9 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 	}
 	r := &Report{Mirror: m.Name}
 	damage := protection.Finding{Kind: protection.KindDamaged, Risk: true, Text: protection.DamagedLog}
-	replaced := protection.Finding{Kind: protection.KindReplaced, Risk: true, Text: protection.ReplacedLog}
+	replaced := protection.ReplacedLog.Finding()
 	for _, p := range m.Details {
-		if p.Protection.HasReplacement(replaced.Text) && !replaced.Names(p.Topic) {
+		if p.Protection.Replacement == protection.ReplacedLog && !replaced.Names(p.Topic) {
 			replaced.Topics = append(replaced.Topics, p.Topic)
 		}
 		if p.Protection.Damaged && !damage.Names(p.Topic) {
@@ -254,7 +253,8 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 		warns := f.Kind.AffectsWork() || f.Kind == protection.KindConfigsPending
 		if f.Kind == protection.KindRecordsMissing { // its repair needs a running mirror
 			warns = true
-			f.Text, _, _ = strings.Cut(f.Text, ";")
+			f.Text = cmp.Or(f.Problem, f.Text)
+			f.Problem = ""
 			f.Fix = ""
 		}
 		isSame := func(known protection.Finding) bool {

@@ -31,14 +31,14 @@ func (i Identity) Expected(ownJournal bool) (string, error) {
 		// that ID is wrong.
 		i.Journal = ""
 	}
+	if i.Configured == PublicClusterID(cmp.Or(i.Data, i.Journal)) {
+		i.Configured = "" // it is the stored ID in the form that clients see
+	}
 	var id, origin string
 	for _, found := range []struct{ id, origin string }{
 		{i.Data, "the data directory " + i.DataDir}, {i.Journal, "the journal directory " + i.JournalDir},
 		{i.Configured, "the configuration"},
 	} {
-		if found.origin == "the configuration" && found.id == PublicClusterID(id) {
-			continue
-		}
 		if id != "" && found.id != "" && found.id != id {
 			return "", fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: %w",
 				origin, id, found.origin, found.id, ErrForeignCluster)

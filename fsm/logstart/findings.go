@@ -40,7 +40,7 @@ func Findings(topics map[messages.LossCause][]string, mirror map[string]string) 
 			}
 		}
 		findings = append(findings, protection.Finding{
-			Kind: protection.KindRecordsMissing, Risk: true, Topics: topics[cause], Fix: fix,
+			Kind: protection.KindRecordsMissing, Risk: true, Topics: topics[cause], Problem: problem, Fix: fix,
 			Text: problem + "; " + repair + ", or waive this risk if the records are not needed",
 		})
 	}

@@ -126,12 +126,9 @@ func resultsOf(check Check, findings []Finding) (rows []messages.Finding, failed
 	return rows, failed
 }
 
-// DrillPrefix precedes the result in the text of a [KindDrill] finding.
-const DrillPrefix = "the last drill "
-
 // onlyInforms reports whether f is a note that names no problem.
 func (f Finding) onlyInforms() bool {
-	return f.Kind.has(informs) || (f.Kind == KindDrill && strings.HasPrefix(f.Text, DrillPrefix+"passed"))
+	return f.Kind.has(informs) || f.Passed
 }
 
 // Results returns the rows of [Results] for a mirror that exists. One of them has failed if and only if the mirror is

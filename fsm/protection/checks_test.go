@@ -33,7 +33,7 @@ func TestRiskOnTheTargetFailsTheCheckOfItsSubject(t *testing.T) {
 }
 
 func TestCheckWithARiskNeverSaysOK(t *testing.T) {
-	notes := []Finding{{Kind: KindDrill, Text: DrillPrefix + "passed"}}
+	notes := []Finding{{Kind: KindDrill, Text: "the last drill passed", Passed: true}}
 	for _, row := range kindTable {
 		notes = append(notes, Finding{Kind: row.kind, Text: "note"})
 	}
@@ -50,8 +50,8 @@ func TestCheckWithARiskNeverSaysOK(t *testing.T) {
 
 func TestOnlyNotesThatNameAProblemAreWarnings(t *testing.T) {
 	rows := Results([]Finding{
-		{Kind: KindRewind}, {Kind: KindDrill, Text: DrillPrefix + "passed"},
-		{Kind: KindDrill, Text: DrillPrefix + "failed"},
+		{Kind: KindRewind}, {Kind: KindDrill, Text: "the last drill passed", Passed: true},
+		{Kind: KindDrill, Text: "the last drill failed"},
 	}, nil)
 	require.Equal(t, []messages.CheckStatus{messages.CheckOK, messages.CheckOK, messages.CheckWarning},
 		statuses(rows, CheckRecords))

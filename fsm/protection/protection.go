@@ -59,6 +59,8 @@ type Partition struct {
 	// Damaged means that some records cannot be read. Unlike Reason, it is reported beside other problems and after a
 	// failover.
 	Damaged bool
+	// Replacement is set if the log lacks records that were to be copied again.
+	Replacement Replacement `json:",omitempty"`
 }
 
 // DamagedLog is the reason for a partition that is Damaged.

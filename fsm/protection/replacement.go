@@ -1,34 +1,50 @@
 package protection
 
-import "strings"
+// Replacement says what a failover makes of a log that has not been copied again in full. It is empty for any other
+// log. Its values appear in DescribeClusterMirrors responses.
+type Replacement string
 
-// These are the texts of [KindRecopying] and [KindReplaced]. The reason of each partition concerned ends with one.
 const (
-	RecopiedLog = "its log has not been copied again in full, so a failover first restores the earlier " +
-		"records from the " +
-		"quarantine, and applications may repeat the work that they have done since"
-	ReplacedLog = "its log has not been copied again in full, and a failover cannot restore all earlier records, so " +
-		"applications may miss records and skip work; see docs/design/quarantine.md#a-log-that-is-copied-again"
+	// RecopiedLog means that a failover restores the earlier records from the quarantine.
+	RecopiedLog Replacement = "restorable"
+	// ReplacedLog means that a failover cannot restore all of them.
+	ReplacedLog Replacement = "incomplete"
 )
 
-// WithReplacement adds [RecopiedLog] or [ReplacedLog] to a partition's rating. It does nothing if text is empty.
-func (p Partition) WithReplacement(text string) Partition {
-	switch {
-	case text == "":
+// Finding returns the finding about such logs, without their topics. r must not be empty.
+func (r Replacement) Finding() Finding {
+	if r == RecopiedLog {
+		return Finding{
+			Kind: KindRecopying,
+			Text: "its log has not been copied again in full, so a failover first restores the earlier records " +
+				"from the quarantine, and applications may repeat the work that they have done since",
+		}
+	}
+	return Finding{
+		Kind: KindReplaced,
+		Risk: true,
+		Text: "its log has not been copied again in full, and a failover cannot restore all earlier records, so " +
+			"applications may miss records and skip work; see docs/design/quarantine.md#a-log-that-is-copied-again",
+	}
+}
+
+// WithReplacement adds r to a partition's rating. It does nothing if r is empty.
+func (p Partition) WithReplacement(r Replacement) Partition {
+	if r == "" {
 		return p
+	}
+	p.Replacement = r
+	switch f := r.Finding(); {
 	case p.Level == AtRisk:
-		p.Reason += "; " + text
+		p.Reason += "; " + f.Text
 	case p.Level == FailedOver:
-		p.Reason = text
-	case text == ReplacedLog:
+		p.Reason = f.Text
+	case f.Risk:
 		p.Level = AtRisk
-		p.Reason = text
+		p.Reason = f.Text
 	default:
 		p.Level = CatchingUp
-		p.Reason = text
+		p.Reason = f.Text
 	}
 	return p
 }
-
-// HasReplacement reports whether [Partition.WithReplacement] has added text.
-func (p Partition) HasReplacement(text string) bool { return strings.HasSuffix(p.Reason, text) }

@@ -33,6 +33,8 @@ type Finding struct {
 	// Text says what is wrong and how to resolve it, without a capital or a final period. It must not
 	// name topics or groups.
 	Text string `json:"text"`
+	// Problem is Text without its advice. It is set only if that advice no longer applies after a failover.
+	Problem string `json:"problem,omitempty"`
 	// Fix is longer advice in full sentences, such as the command that grants a permission. It may name anything, and
 	// only a client with ALTER on the mirror receives it.
 	Fix string `json:"fix,omitempty"`
@@ -41,6 +43,8 @@ type Finding struct {
 	Event string `json:"event,omitempty"`
 	// RewindTo is the restore point that the finding is about, or zero.
 	RewindTo time.Time `json:"rewindTo,omitzero"`
+	// Passed marks the [KindDrill] note of a drill that has passed.
+	Passed bool `json:"passed,omitempty"`
 	// Waived marks a note that would be a risk without one of the mirror's [Waivers].
 	Waived bool `json:"waived,omitempty"`
 	// GenericText is set if Text names users or ACLs. It replaces Text for a client that may not describe

@@ -243,8 +243,11 @@ func (a adviser) duringOutage(f Finding) Situation {
 	}
 	loss := "how much a failover would lose is unknown"
 	if a.Summary.RPO() >= 0 && a.Summary.CompleteAt > 0 {
-		loss = "a failover may lose its writes after " +
-			strings.Replace(timefmt.Time(time.UnixMilli(a.Summary.CompleteAt)), since, "that time", 1)
+		completeAt := timefmt.Time(time.UnixMilli(a.Summary.CompleteAt))
+		if completeAt == since {
+			completeAt = "that time"
+		}
+		loss = "a failover may lose its writes after " + completeAt
 	}
 	s := Situation{Name: SourceIsDown, Sentence: "The source has not responded since " + since + ", and " + loss + "."}
 	switch t := a.Report.Target; {

@@ -457,6 +457,8 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 	TargetLag int64 `json:"targetLag"`
 	// The part of RpoMs by which the mirror's target trails this cluster. Tag 2234.
 	TargetDelayMs int64 `json:"targetDelayMs"`
+	// Set if the log has not been copied again in full: `restorable` if a failover restores the earlier records, or else `incomplete`. Tag 2236.
+	Replacement string `json:"replacement"`
 	// The initial copy took longer than delete.retention.ms, so tombstones or transaction markers may be missing. Tag 2249.
 	CompactionRisk bool `json:"compactionRisk"`
 
@@ -510,6 +512,7 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.NeverComplete = false
 	m.TargetLag = 0
 	m.TargetDelayMs = 0
+	m.Replacement = ""
 	m.CompactionRisk = false
 	m.UnknownTags = kmsg.Tags{}
 }
@@ -682,6 +685,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.NeverComplete)
 		t.end(2235)
 	}
+	if m.Replacement != "" {
+		t.buf = appendString(t.buf, m.Replacement, true)
+		t.end(2236)
+	}
 	if m.CompactionRisk {
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
@@ -815,6 +822,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2235:
 			m.NeverComplete = t.bool()
+			it.done(r)
+		case 2236:
+			m.Replacement = t.string(true)
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()
