@@ -79,7 +79,7 @@ test-full:
 
 # The code and the tests of these packages share no memory between goroutines, so the race detector would only slow them down.
 SEQUENTIAL := kagami/fsm% kagami/test/sim% kagami/test/arch kagami/test/damage kagami/messages/%/gen \
-  kagami/fsm/protection kagami/internal/security/keystore
+  kagami/internal/security/keystore
 # Neither do these tests, which repeat one sequence with a fault at each point, or give one goroutine a very large input.
 SEQUENTIAL_TESTS := TestLogRecoversFromCrashAtEveryFileOperation TestCompactedLogSurvivesLossOfOneMetadataFile \
   TestHostileRequestsAllocateInProportionToTheirCost TestLargeStopRollsBackAllTopicsOrNone TestACLCommandsFitTheBus \

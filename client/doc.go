@@ -7,7 +7,8 @@
 // topics on the original cluster with a mirror in the opposite direction.
 //
 // [Client.Status] says what a failover would lose. Package [kagami/client/failover] runs a complete
-// failover or switchover, and waits until the topics are writable.
+// failover or switchover, and waits until the topics are writable. Package [kagami/fsm/protection]
+// defines the levels and the findings in their results.
 //
 // Local records that mirroring truncates are kept in a quarantine. See [Client.ListQuarantine] to
 // inspect and restore them.
