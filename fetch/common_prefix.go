@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"kagami/messages"
-	"kagami/messages/batch"
+	"kagami/messages/sources"
 )
 
 // compareBytes is how many bytes are read from the local log and from the source's log in each step
@@ -176,27 +176,10 @@ func compareBatches(ours, theirs []byte, limit int64) comparison {
 			continue
 		case a == b:
 			c.equalEnd = a.LastOffset() + 1
-		case a.LastOffset() >= b.BaseOffset-b.Hole() && !SameBeforeCompaction(a, b):
+		case a.LastOffset() >= b.BaseOffset-b.Hole() && !sources.SameBeforeCompaction(a, b):
 			c.differsAt = a.BaseOffset
 			return c
 		}
 		ours = ours[sizeA:]
 	}
-}
-
-// SameBeforeCompaction reports whether compaction can explain why two headers differ.
-// The log cleaner preserves a batch's offset range, leader epoch and producer fields.
-func SameBeforeCompaction(a, b batch.Header) bool {
-	rewritten := wasRewrittenByCleaner(a) || wasRewrittenByCleaner(b)
-	samePosition := a.BaseOffset == b.BaseOffset && a.LastOffsetDelta == b.LastOffsetDelta &&
-		a.LeaderEpoch == b.LeaderEpoch
-	sameProducer := a.ProducerID == b.ProducerID && a.ProducerEpoch == b.ProducerEpoch &&
-		a.BaseSequence == b.BaseSequence
-	return rewritten && samePosition && sameProducer
-}
-
-// wasRewrittenByCleaner reports whether a log cleaner has changed the batch.
-func wasRewrittenByCleaner(h batch.Header) bool {
-	_, hasHorizon := h.DeleteHorizon()
-	return hasHorizon || h.LacksRecords()
 }

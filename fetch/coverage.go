@@ -5,17 +5,6 @@ import (
 	"time"
 )
 
-// RoundEnd is a partition's end on the source, as read by one round of the mirror's coordinator. See
-// docs/design/protection.md.
-type RoundEnd struct {
-	Round int64 // the Unix time in milliseconds at which the round began
-	// ValidAt is the Unix time in milliseconds up to which a copy that reaches Offset has all of the source's records.
-	// It is 0 if the round cannot prove that for any time.
-	ValidAt int64
-	Offset  int64 // the high watermark, or messages.NoOffset if the round could not read it
-	Epoch   int32 // the source leader epoch, or messages.NoEpoch
-}
-
 // coverage tracks which rounds a copy has reached.
 type coverage struct {
 	pending []RoundEnd // the rounds that are not reached yet, oldest first

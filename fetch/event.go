@@ -1,7 +1,5 @@
 package fetch
 
-import "kagami/messages"
-
 // Event tells a partition's owner (the caller of [Worker.Add]) what happened while fetching it. All
 // event types are defined in this file. Ordinary progress is tracked in [Lag] and produces no
 // events.
@@ -83,11 +81,3 @@ func (RefreshWanted) event()         {}
 func (Failed) event()                {}
 func (GapSkipped) event()            {}
 func (Truncated) event()             {}
-
-// Leader is the leader of a source partition. Host is empty if only the id is known.
-type Leader struct {
-	ID    messages.NodeID // NoNode if the partition has no leader
-	Host  string
-	Port  int32
-	Epoch int32 // leader epoch, or NoEpoch if the source does not report it
-}

@@ -16,6 +16,7 @@ import (
 	"kagami/internal/config"
 	"kagami/internal/network"
 	"kagami/messages"
+	"kagami/messages/sources"
 )
 
 // probeChunk is the maximum number of topics or groups in one request that tests permissions.
@@ -36,10 +37,7 @@ func probeSeed(ctx context.Context, client *kgo.Client) (Cluster, error) {
 }
 
 // IsDenied reports whether the source refused a request because the mirror's user lacks an ACL.
-func IsDenied(err error) bool {
-	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed) ||
-		errors.Is(err, kerr.ClusterAuthorizationFailed)
-}
+func IsDenied(err error) bool { return sources.IsDenied(err) }
 
 // UnreadableTopics returns the topics on which the mirror's user lacks READ. It transfers no
 // records. Any broker can respond, because brokers check ACLs before leadership and offsets.

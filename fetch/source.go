@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -105,49 +104,6 @@ func (s *Source) ReceivedBytes() int64 { return s.received.Bytes() }
 func (s *Source) Close() error {
 	s.once.Do(s.client.Close)
 	return nil
-}
-
-// Broker is a source broker and its advertised address.
-type Broker struct {
-	ID   messages.NodeID
-	Host string
-	Port int32
-}
-
-// Address returns host:port.
-func (b Broker) Address() string { return net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))) }
-
-// Address returns host:port, or an empty string if the host is unknown.
-func (l Leader) Address() string {
-	if l.Host == "" {
-		return ""
-	}
-	return net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port)))
-}
-
-// Cluster holds the brokers and topics from one Metadata response of the source.
-type Cluster struct {
-	ID      string // empty if the source reports no cluster id
-	Brokers []Broker
-	Topics  map[string]SourceTopic
-}
-
-// SourceTopic describes a topic on the source. If Err is set, it is a *CodeError and the other
-// fields may be empty.
-type SourceTopic struct {
-	Name       string
-	ID         messages.TopicID // zero if the source has no topic ids
-	Internal   bool
-	Partitions []SourcePartition // indexed by partition; missing partitions have Err set
-	Err        error
-}
-
-// SourcePartition describes a partition on the source. Leader.ID is NoNode if it has no leader.
-// Err is a *CodeError, or a *messages.HoldError if the source reports an invalid leader epoch.
-type SourcePartition struct {
-	Leader           Leader
-	Replicas, InSync int32 // sizes of the replica list and of the ISR
-	Err              error
 }
 
 // ClusterID returns the source's cluster id.

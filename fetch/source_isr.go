@@ -3,14 +3,12 @@ package fetch
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/internal/plural"
 	"kagami/messages"
 )
 
@@ -21,27 +19,9 @@ const (
 	minISRAssumed = 2
 )
 
-// ISRShortfall describes a source partition whose ISR is below min.insync.replicas. Its high
-// watermark stands still, so records that it acknowledges with acks=1 cannot be fetched.
-type ISRShortfall struct {
-	InSync, Min int32
-	Assumed     bool // the source did not reveal min.insync.replicas
-}
-
-// String explains the shortfall to operators.
-func (s ISRShortfall) String() string {
-	minimum := fmt.Sprintf("%s is %d", minISRKey, s.Min)
-	if s.Assumed {
-		minimum = fmt.Sprintf("%s cannot be read and is assumed to be %d", minISRKey, s.Min)
-	}
-	return fmt.Sprintf("the source has %s and %s, so records acknowledged with acks=1 cannot be copied until its "+
-		"replicas are back in sync",
-		plural.Count(s.InSync, "in-sync replica"), minimum)
-}
-
 // hasLaggingReplica reports whether the ISR lacks a replica. A leader is always in its ISR, so an empty
 // ISR means that the source does not report one, as some managed services do.
-func (p SourcePartition) hasLaggingReplica() bool {
+func hasLaggingReplica(p SourcePartition) bool {
 	return p.Leader.ID >= 0 && p.InSync > 0 && p.InSync < p.Replicas
 }
 
@@ -68,7 +48,7 @@ func findISRShortfalls(
 ) map[messages.TopicPartition]ISRShortfall {
 	var names []string
 	for _, t := range topics {
-		if slices.ContainsFunc(t.Partitions, SourcePartition.hasLaggingReplica) {
+		if slices.ContainsFunc(t.Partitions, hasLaggingReplica) {
 			names = append(names, t.Name)
 		}
 	}
@@ -77,7 +57,7 @@ func findISRShortfalls(
 	out := map[messages.TopicPartition]ISRShortfall{}
 	for _, t := range topics {
 		for i, p := range t.Partitions {
-			if !p.hasLaggingReplica() {
+			if !hasLaggingReplica(p) {
 				continue
 			}
 			minimum, err := strconv.ParseInt(cmp.Or(configs[t.Name].Overrides[minISRKey],

@@ -14,9 +14,6 @@ import (
 	"kagami/messages/wire"
 )
 
-// Settings holds quotas, group configs or SCRAM credentials of the source. They may be invalid.
-type Settings map[messages.Setting]messages.SettingValue
-
 // Request sends a request to a suitable broker. It implements [kmsg.Requestor]. The error wraps
 // [ErrUnsupported] if the source lacks the API.
 func (s *Source) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {

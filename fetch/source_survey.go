@@ -45,7 +45,7 @@ func (s *Source) Survey(ctx context.Context, names []string) (c Cluster, confirm
 	}
 	c = answers[0]
 	for _, other := range answers[1:] {
-		c.merge(other)
+		mergeCluster(&c, other)
 	}
 	slices.SortStableFunc(c.Brokers, func(a, b Broker) int { return cmp.Compare(a.ID, b.ID) })
 	c.Brokers = slices.CompactFunc(c.Brokers, func(a, b Broker) bool { return a.ID == b.ID })
@@ -109,8 +109,8 @@ func (s *Source) askInTurn(ctx context.Context, known Cluster, names []string) (
 	return answers
 }
 
-// merge adds another broker's answer to c.
-func (c *Cluster) merge(other Cluster) {
+// mergeCluster adds another broker's answer to c.
+func mergeCluster(c *Cluster, other Cluster) {
 	c.Brokers = append(c.Brokers, other.Brokers...)
 	for name, theirs := range other.Topics {
 		ours, known := c.Topics[name]
@@ -126,7 +126,7 @@ func (c *Cluster) merge(other Cluster) {
 			for i, p := range theirs.Partitions {
 				if i == len(ours.Partitions) {
 					ours.Partitions = append(ours.Partitions, p)
-				} else if p.supersedes(ours.Partitions[i]) {
+				} else if supersedes(p, ours.Partitions[i]) {
 					ours.Partitions[i] = p
 				}
 			}
@@ -137,7 +137,7 @@ func (c *Cluster) merge(other Cluster) {
 
 // supersedes reports whether p is the better of two descriptions of a partition. The ISR can change
 // within a leader epoch, and the smaller one is the safer guess.
-func (p SourcePartition) supersedes(other SourcePartition) bool {
+func supersedes(p, other SourcePartition) bool {
 	switch {
 	case p.Leader.Epoch != other.Leader.Epoch:
 		return p.Leader.Epoch > other.Leader.Epoch

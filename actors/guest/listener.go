@@ -72,7 +72,7 @@ func (b *Broker) DialHost(ctx context.Context, listener string) (net.Conn, error
 	for _, host := range Hosts(b.config.View.Brokers()) {
 		if e, ok := host.Endpoint(listener); ok && (listener != b.config.Identity.Listener || !isPrivate(e, host)) {
 			var conn net.Conn
-			if conn, err = e.Dial(ctx, b.config.Connection.Settings.Brokers); err == nil {
+			if conn, err = kraft.Dial(ctx, e, b.config.Connection.Settings.Brokers); err == nil {
 				return conn, nil
 			}
 		}

@@ -16,6 +16,7 @@ import (
 	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -183,7 +184,7 @@ func (c Connection) SurveyControllerUser(ctx context.Context, found *plan.Cluste
 	}
 	var denied []string
 	err := kraft.SplitByTopic(c.Controller.SetConfigs(ctx, unchanged, true), func(topic string, err error) {
-		if errors.Is(err, kraft.ErrTopicDenied) {
+		if errors.Is(err, targets.ErrTopicDenied) {
 			denied = append(denied, topic)
 		}
 	})

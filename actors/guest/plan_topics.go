@@ -15,6 +15,7 @@ import (
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -98,7 +99,7 @@ func (p *Plan) TryTopics(ctx context.Context, topics []messages.PlannedTopic) er
 		for _, t := range tried {
 			found := surveyed[t.Name]
 			found.ReplicationFactor = t.ReplicationFactor
-			unknown := kraft.UnknownConfig(errs[t.Name])
+			unknown := targets.UnknownConfig(errs[t.Name])
 			if _, isSet := t.Configs[unknown]; isSet {
 				delete(t.Configs, unknown)
 				found.Unsupported = append(found.Unsupported, unknown)

@@ -3,6 +3,7 @@ package mirror
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -112,11 +113,11 @@ func (o *observer) pause(ctx context.Context, next time.Time, step time.Duration
 func (o *observer) round(ctx context.Context, image *metadata.Image, r source.Round) time.Duration {
 	local, err := source.NewLocal(image, o.mirror)
 	if err != nil {
-		return o.state.Fail(r, err)
+		return o.state.Fail(r, err, outageCause(err))
 	}
 	seen, err := o.survey(ctx, image, o.state.Query(local, r))
 	if err = cmp.Or(err, ctx.Err()); err != nil { // a former connection must not publish its listing
-		return o.state.Fail(r, err)
+		return o.state.Fail(r, err, outageCause(err))
 	}
 	delay := o.Clock.Now().Sub(r.Began)
 	local.Image = o.Host.Image()
@@ -285,4 +286,20 @@ func (o *observer) storeOutage(ctx context.Context, storing chan struct{}) {
 				zap.String(messages.FieldMirror, o.mirror), zap.Error(err))
 		}
 	}()
+}
+
+// outageCause classifies the error of a round. It returns OutageDown only if the error shows that nothing responds,
+// because that cause makes the status recommend a failover.
+func outageCause(err error) messages.OutageCause {
+	switch {
+	case errors.Is(err, fetch.ErrWrongCluster),
+		errors.Is(err, fetch.ErrOtherCluster),
+		errors.Is(err, fetch.ErrMirrorLoop):
+		return messages.OutageReplaced
+	case fetch.IsLoginFailure(err):
+		return messages.OutageRefused
+	case fetch.IsSilence(err):
+		return messages.OutageDown
+	}
+	return messages.OutageUnreadable
 }

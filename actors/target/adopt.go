@@ -17,6 +17,7 @@ import (
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/groups"
+	"kagami/messages/targets"
 )
 
 // parallelAdoptions limits the partitions whose logs are compared or quarantined at once.
@@ -52,7 +53,7 @@ func (r *run) adopt(ctx context.Context, a *feed.Adopt) error {
 	commit := &feed.Commit{Groups: a.Lowered(local, theirs)}
 	r.commit(ctx, commit)
 	// The guest's user need not have READ on the groups that only the target has.
-	isDenied := func(err error) bool { return errors.Is(err, kraft.ErrGroupDenied) }
+	isDenied := func(err error) bool { return errors.Is(err, targets.ErrGroupDenied) }
 	return cmp.Or(slices.DeleteFunc(commit.Errs, isDenied)...)
 }
 

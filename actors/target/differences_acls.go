@@ -10,12 +10,12 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch"
-	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -284,7 +284,7 @@ func (r *run) applyACLs(ctx context.Context) (notes []string, _ error) {
 	}
 
 	err = r.changeAccess(ctx, &feed.ChangeAccess{Create: changes.create, Delete: changes.delete})
-	if errors.Is(err, kraft.ErrDenied) {
+	if errors.Is(err, targets.ErrDenied) {
 		return append(notes, denied), nil
 	}
 	return notes, err

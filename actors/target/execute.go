@@ -18,6 +18,7 @@ import (
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -208,7 +209,7 @@ func (r *run) verify(ctx context.Context, a *feed.Verify) error {
 	defer cancel()
 
 	theirs, err := r.conn.Cluster.Read(ctx, a.Host, a.From, feed.VerifyBytes)
-	if errors.Is(err, kraft.ErrOutOfRange) { // the target has its own retention
+	if errors.Is(err, targets.ErrOutOfRange) { // the target has its own retention
 		a.Next, err = r.conn.Cluster.LogStart(ctx, a.Host)
 		return err
 	}

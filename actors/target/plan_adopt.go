@@ -16,6 +16,7 @@ import (
 	"kagami/internal/config"
 	"kagami/internal/parallel"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -40,7 +41,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 	}
 
 	originals, err := p.readOriginals(ctx, topics)
-	if err != nil && !errors.Is(err, kraft.ErrGroupDenied) { // the check of the groups reports that
+	if err != nil && !errors.Is(err, targets.ErrGroupDenied) { // the check of the groups reports that
 		return fmt.Errorf("read what an earlier feed has stored on the target: %w", err)
 	}
 
@@ -207,7 +208,7 @@ func (p *planner) compareAll(ctx context.Context, candidates []*candidate) error
 		parallel.For(len(part), parallelAdoptions, func(i int) {
 			compare := func(r logRanges) error { return p.compare(ctx, byName[part[i].Topic], r, groups) }
 			err := compare(ranges[i])
-			if errors.Is(err, kraft.ErrOutOfRange) {
+			if errors.Is(err, targets.ErrOutOfRange) {
 				err = despitePurges(func() error { return compare(p.readRanges(ctx, part[i:i+1])[0]) })
 			}
 			if err != nil {
@@ -264,7 +265,7 @@ func (p *planner) readRanges(ctx context.Context, leaders []kraft.Replica) []log
 func despitePurges(compare func() error) (err error) {
 	const attemptsMax = 10
 	for range attemptsMax {
-		if err = compare(); !errors.Is(err, kraft.ErrOutOfRange) {
+		if err = compare(); !errors.Is(err, targets.ErrOutOfRange) {
 			break
 		}
 	}

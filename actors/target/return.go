@@ -17,6 +17,7 @@ import (
 	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/targets"
 	"kagami/messages/txns"
 	"kagami/persistence"
 )
@@ -80,7 +81,7 @@ func transitionOf(action feed.Action) string {
 
 // ignoreDeniedOriginals lets a return do without [messages.OriginalsGroup], which only a promotion needs.
 func ignoreDeniedOriginals(t messages.Target, err error) error {
-	if t.Return != nil && errors.Is(err, kraft.ErrGroupDenied) {
+	if t.Return != nil && errors.Is(err, targets.ErrGroupDenied) {
 		return nil
 	}
 	return err

@@ -18,6 +18,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/roles"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -102,24 +103,12 @@ func transfer[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, re
 	return resp, nil
 }
 
-// The errors that a request wraps if the user lacks a permission on a topic or a group.
-var (
-	ErrTopicDenied error = kerr.TopicAuthorizationFailed
-	ErrGroupDenied error = kerr.GroupAuthorizationFailed
-)
-
 // IsRetriable reports whether Kafka has responded with an error that normally passes by itself.
 func IsRetriable(err error) bool {
 	if code, ok := errors.AsType[*fetch.CodeError](err); ok {
 		err = kerr.ErrorForCode(code.Code)
 	}
 	return kerr.IsRetriable(err)
-}
-
-// IsRefusal reports whether Kafka has responded with an error that does not pass by itself.
-func IsRefusal(err error) bool {
-	code, responded := errors.AsType[*kerr.Error](err)
-	return (responded && !code.Retriable) || fetch.IsDenied(err)
 }
 
 // codeError returns nil if code is 0, and otherwise an error that says what the code refers to.
@@ -396,13 +385,6 @@ func (c *Cluster) checkUnlocked(ctx context.Context, broker int32, topics []stri
 	}
 }
 
-// Replica identifies a partition's replica on one broker.
-type Replica struct {
-	messages.TopicPartition
-	TopicID messages.TopicID
-	Broker  int32
-}
-
 // byBroker calls send once per broker, with the indexes of that broker's replicas.
 func byBroker(replicas []Replica, send func(broker int32, indexes []int)) {
 	groups := map[int32][]int{}
@@ -521,9 +503,6 @@ func (c *Cluster) listOffsets(
 	return out, failed.orNil()
 }
 
-// ErrOutOfRange means that a log does not contain the offset of a fetch.
-var ErrOutOfRange error = kerr.OffsetOutOfRange
-
 // Read returns committed batches of a replica, which may be a follower (KIP-392), starting with the
 // one that contains offset. The last batch may be incomplete.
 func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes int32) ([]byte, error) {
@@ -536,15 +515,6 @@ func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes in
 	p, err := fetchResult(results, r)
 	return p.RecordBatches, err
 }
-
-// LogEnd is a leader replica and the offset at which its log is expected to end.
-type LogEnd struct {
-	Replica
-	Offset int64
-}
-
-// ErrLogEndMoved means that a leader's log does not end at the expected offset.
-var ErrLogEndMoved = errors.New("the log end offset has changed")
 
 // Follow fetches from leaders at their log ends, as the follower with the given registration. Each
 // leader then adds that follower to the ISR. Follow returns one error per partition.
@@ -568,7 +538,7 @@ func (c *Cluster) Follow(ctx context.Context, as Registration, ends []LogEnd) []
 			case !ok:
 				errs[i] = cmp.Or(err, errNotInResponse)
 			case p.ErrorCode == kerr.OffsetOutOfRange.Code, len(p.RecordBatches) > 0, p.HighWatermark > ends[i].Offset:
-				errs[i] = ErrLogEndMoved
+				errs[i] = targets.ErrLogEndMoved
 			default:
 				errs[i] = codeError(fmt.Sprintf("Fetch as a follower of broker %d", broker), p.ErrorCode, nil)
 			}

@@ -221,13 +221,6 @@ func (c *Controller) CreateTopics(
 	return errs, nil
 }
 
-// UnknownConfig returns the topic config that err, which may be nil, rejects as unknown, or "". Only this error reveals
-// that the target does not support a config.
-func UnknownConfig(err error) string {
-	_, key, _ := strings.Cut(fmt.Sprint(err), "Unknown topic config name: ")
-	return key
-}
-
 // DeleteTopics deletes topics by ID, so that a new topic with the same name is safe. It returns one error for each,
 // which is nil if the topic is gone.
 func (c *Controller) DeleteTopics(ctx context.Context, ids []messages.TopicID) (map[messages.TopicID]error, error) {
@@ -320,9 +313,6 @@ func (c *Controller) alterConfigs(
 	}
 	return failed.orNil()
 }
-
-// ErrDenied means that the user lacks an ACL on the cluster.
-var ErrDenied error = kerr.ClusterAuthorizationFailed
 
 // CreateACLs adds ACLs. One that exists already is not an error.
 func (c *Controller) CreateACLs(ctx context.Context, acls []messages.ACL) error {
@@ -422,12 +412,6 @@ func (c *Controller) alterQuotas(
 		err = cmp.Or(err, codeError("AlterClientQuotas", e.ErrorCode, e.ErrorMessage))
 	}
 	return err
-}
-
-// Assignment is the requested list of replicas of a partition. Nil cancels a reassignment.
-type Assignment struct {
-	messages.TopicPartition
-	Replicas []int32
 }
 
 // Reassign starts or cancels reassignments and returns one error per partition.

@@ -17,23 +17,6 @@ import (
 	"kagami/messages"
 )
 
-// GroupOffset is a consumer group's committed offset, or a share group's start offset, in one
-// partition.
-type GroupOffset struct {
-	messages.TopicPartition
-	TopicID  messages.TopicID // on the target
-	Offset   int64
-	Metadata string
-}
-
-// Group holds a group's offsets in some topics.
-type Group struct {
-	Name    string
-	Share   bool
-	Active  bool // the group has members
-	Offsets []GroupOffset
-}
-
 // Commit stores the offsets of a consumer group that has no members. It stores no leader epoch,
 // because a Java consumer whose committed epoch is above the partition's receives no records.
 // Kafka stores NoOffset like any other value, and clients then treat the partition as having no offset.

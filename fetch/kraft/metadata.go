@@ -13,7 +13,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -278,16 +277,6 @@ func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
 	defer m.mu.RUnlock()
 	t, ok := m.image.topics[name]
 	return t, ok
-}
-
-// Snapshot is the target's metadata at one offset. It must not be modified.
-type Snapshot struct {
-	Brokers      map[int32]Broker
-	Topics       map[string]Topic
-	Names        map[messages.TopicID]string
-	Partitions   map[messages.TopicPartition]Partition
-	GroupConfigs fetch.Settings
-	ShareGroups  bool // the feature share.version is enabled
 }
 
 // Snapshot returns what m keeps, and a time before which it includes all committed changes. It returns the same pointer

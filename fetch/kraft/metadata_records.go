@@ -3,7 +3,6 @@ package kraft
 import (
 	"fmt"
 	"maps"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -11,67 +10,6 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 )
-
-// Broker is a broker's registration with the controller.
-type Broker struct {
-	Registration
-	Rack         string
-	Endpoints    []Endpoint
-	Fenced       bool
-	ShuttingDown bool
-	Guest        bool // it is the guest of this or another Kagami cluster
-	// Directories has the IDs of the online log directories, and CordonedDirectories those that take no new replicas.
-	Directories, CordonedDirectories []messages.TopicID
-}
-
-// Cordoned reports whether all of the broker's log directories are cordoned (KIP-1066).
-func (b Broker) Cordoned() bool {
-	isOpen := func(id messages.TopicID) bool { return !slices.Contains(b.CordonedDirectories, id) }
-	return len(b.Directories) > 0 && !slices.ContainsFunc(b.Directories, isOpen)
-}
-
-// Live reports whether the broker may join an ISR.
-func (b Broker) Live() bool { return b.Endpoints != nil && !b.Fenced && !b.ShuttingDown }
-
-// IsLiveAs is like Live, but also requires a registration.
-func (b Broker) IsLiveAs(r Registration) bool { return b.Live() && b.Registration == r }
-
-// Endpoint returns one of the broker's listeners.
-func (b Broker) Endpoint(listener string) (_ Endpoint, ok bool) {
-	for _, e := range b.Endpoints {
-		if e.Listener == listener {
-			return e, true
-		}
-	}
-	return Endpoint{}, false
-}
-
-// Topic is a topic of the target. The caller must not modify Configs.
-type Topic struct {
-	ID         messages.TopicID
-	Partitions int32
-	Configs    map[string]string // the topic's overrides
-}
-
-// Partition is the controller's state of a partition. The caller must not modify its slices.
-type Partition struct {
-	messages.TopicPartition
-	TopicID                     messages.TopicID
-	Leader                      int32 // -1 if there is none
-	LeaderEpoch, PartitionEpoch int32
-	Replicas, ISR               []int32
-	Adding, Removing            []int32 // replicas that a reassignment in progress changes
-	// Eligible and LastKnown list the replicas outside the ISR that may be elected (KIP-966).
-	Eligible, LastKnown []int32
-}
-
-// LeaderReplica returns the partition's leader replica.
-func (p Partition) LeaderReplica() Replica { return p.ReplicaOn(p.Leader) }
-
-// ReplicaOn returns the partition's replica on a broker.
-func (p Partition) ReplicaOn(broker int32) Replica {
-	return Replica{TopicPartition: p.TopicPartition, TopicID: p.TopicID, Broker: broker}
-}
 
 // image is the part of the target's metadata that a guest needs. Values that it has handed out,
 // including the brokers map, are replaced and never modified.

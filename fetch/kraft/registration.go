@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,28 +16,11 @@ import (
 	"kagami/messages"
 )
 
-// Registration identifies one incarnation of a broker. The controller rejects the requests of
-// earlier incarnations.
-type Registration struct {
-	BrokerID int32
-	Epoch    int64
-}
-
-// Endpoint is a listener as a broker advertises it.
-type Endpoint struct {
-	Listener, Protocol string
-	Host               string
-	Port               int
-}
-
 // protocols returns the security protocols in the order of their IDs.
 func protocols() []string { return []string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"} }
 
-// Address returns host:port.
-func (e Endpoint) Address() string { return net.JoinHostPort(e.Host, strconv.Itoa(e.Port)) }
-
-// Dial connects to the endpoint without SASL. It uses only the ssl.* keys of the client configs.
-func (e Endpoint) Dial(ctx context.Context, configs map[string]string) (net.Conn, error) {
+// Dial connects to an endpoint without SASL. It uses only the ssl.* keys of the client configs.
+func Dial(ctx context.Context, e Endpoint, configs map[string]string) (net.Conn, error) {
 	configs = maps.Collect(maps.All(configs))
 	maps.DeleteFunc(configs, func(key, _ string) bool { return !strings.HasPrefix(key, "ssl.") })
 	configs["security.protocol"] = strings.TrimPrefix(e.Protocol, "SASL_")
@@ -183,12 +165,6 @@ func (c *Controller) Unregister(ctx context.Context, broker int32) error {
 		return err
 	}
 	return codeError("UnregisterBroker", resp.ErrorCode, resp.ErrorMessage)
-}
-
-// ISRChange replaces a partition's ISR, provided that the partition has not changed since Current.
-type ISRChange struct {
-	Current   Partition
-	Followers []Registration // the new ISR, besides the leader
 }
 
 // AlterISR changes the ISRs of partitions that leader leads, and returns one error per partition.

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/test/kafka/stub"
 	"kagami/test/virtual"
 )
@@ -39,7 +40,7 @@ func TestEachTopicIsCheckedForWritesByItself(t *testing.T) {
 			leaders = append(leaders, Replica{TopicPartition: messages.TopicPartition{Topic: topic}})
 		}
 		err := connect(t, addresses).CheckWritable(t.Context(), leaders)
-		require.ErrorIs(t, err, ErrTopicDenied)
+		require.ErrorIs(t, err, targets.ErrTopicDenied)
 		var failed []string
 		require.NoError(t, SplitByTopic(err, func(topic string, _ error) { failed = append(failed, topic) }))
 		require.ElementsMatch(t, []string{"denied", "locked", "new", "omitted"}, failed)

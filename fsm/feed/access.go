@@ -6,17 +6,17 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/fetch"
-	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/sources"
+	"kagami/messages/targets"
 )
 
 // Grants holds the ACLs, quotas and group configs of a cluster.
 type Grants struct {
 	ACLs     []messages.ACL
-	Settings fetch.Settings
+	Settings sources.Settings
 }
 
 // AccessViews holds the ACLs, quotas, group configs and groups that were read from this cluster and from the target.
@@ -32,7 +32,7 @@ type AccessViews struct {
 	Mirrors, Guests []string
 	// Groups holds this cluster's groups with their offsets in the mirror's topics. OwnGroups names the groups that
 	// only the target uses.
-	Groups    []kraft.Group
+	Groups    []targets.Group
 	OwnGroups []string
 	// Transactional lists the topics that have had transactions.
 	Transactional []string
@@ -265,7 +265,7 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 	}
 
 	reads := allowed(messages.ACLTopic, messages.ACLRead)
-	mayRead := func(o kraft.GroupOffset) bool { return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic) }
+	mayRead := func(o targets.GroupOffset) bool { return contains(c.Fed, o.Topic) && anyCovers(reads, o.Topic) }
 	groups := allowed(acl.Type, messages.ACLRead)
 	needed := false
 	for _, g := range c.Groups {
@@ -332,7 +332,7 @@ func (a Access) usageOf(topics []string, acls []messages.ACL) usage {
 		}
 	}
 	for _, g := range a.Groups {
-		u.groups[g.Name] = slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool {
+		u.groups[g.Name] = slices.ContainsFunc(g.Offsets, func(o targets.GroupOffset) bool {
 			return contains(topics, o.Topic)
 		})
 	}

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -151,7 +151,7 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 
 	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that
 	// counts.
-	if err != nil && !kraft.IsRefusal(err) && s.beganAt.Sub(s.failingSince) < StalledAfter {
+	if err != nil && !targets.IsRefusal(err) && s.beganAt.Sub(s.failingSince) < StalledAfter {
 		s.nextAt = s.beganAt.Add(accessInterval / 10)
 		return
 	}
@@ -165,8 +165,8 @@ func (s *accessSync) end(err error, findings []protection.Finding) {
 	}
 
 	const text = "ACLs, quotas or group configs cannot be copied to the target"
-	cause := strings.TrimSuffix(kraft.Explain(err), ".")
-	if errors.Is(err, kraft.ErrGroupDenied) {
+	cause := strings.TrimSuffix(oneLine(err), ".")
+	if errors.Is(err, targets.ErrGroupDenied) {
 		cause += "; grant the guest's user ALTER_CONFIGS on that group"
 	}
 	s.findings = append(s.findings, protection.Finding{

@@ -7,10 +7,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch"
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/sources"
+	"kagami/messages/targets"
 )
 
 // parseACLs parses lines like "allow etl read topic orders". A name that ends with * is a prefix.
@@ -45,11 +45,11 @@ func accessTo(source ...string) Access {
 		Target: messages.Target{Phase: messages.TargetFeeding}, Copies: map[messages.TargetCopy]messages.CopyState{},
 		Fed: []string{"orders"}, Adds: true,
 	}
-	a.Source = Grants{ACLs: parseACLs(source...), Settings: fetch.Settings{}}
-	a.There = Grants{Settings: fetch.Settings{}}
+	a.Source = Grants{ACLs: parseACLs(source...), Settings: sources.Settings{}}
+	a.There = Grants{Settings: sources.Settings{}}
 	a.Privileged = []string{"broker"}
 	a.OwnGroups = []string{"payroll-run"}
-	a.Groups = []kraft.Group{{Name: "etl", Offsets: []kraft.GroupOffset{{TopicPartition: input}}}}
+	a.Groups = []targets.Group{{Name: "etl", Offsets: []targets.GroupOffset{{TopicPartition: input}}}}
 	return a
 }
 
@@ -167,18 +167,18 @@ func TestDenialsAreCreatedFirstAndDeletedLast(t *testing.T) {
 func TestOnlyCopiesAreChanged(t *testing.T) {
 	a := accessTo("allow both read topic orders", "allow etl read topic orders", "allow hr read topic orders")
 	a.OwnUsers, a.There.ACLs = []string{"hr"}, parseACLs("allow both read topic orders")
-	a.Source.Settings = fetch.Settings{
+	a.Source.Settings = sources.Settings{
 		quotaOf("both"): {Limit: 1}, quotaOf("etl"): {Limit: 1}, quotaOf("hr"): {Limit: 1},
 		quotaOf("broker"): {Limit: 1}, quotaOf("other"): {Limit: 1},
 	}
 	a.There.Settings[quotaOf("both")] = messages.SettingValue{Limit: 2}
 	a.sync()
-	require.Equal(t, fetch.Settings{quotaOf("both"): {Limit: 2}, quotaOf("etl"): {Limit: 1}}, a.There.Settings)
+	require.Equal(t, sources.Settings{quotaOf("both"): {Limit: 2}, quotaOf("etl"): {Limit: 1}}, a.There.Settings)
 
 	a.Source = Grants{}
 	a.sync()
 	require.Equal(t, Grants{
-		ACLs: parseACLs("allow both read topic orders"), Settings: fetch.Settings{quotaOf("both"): {Limit: 2}},
+		ACLs: parseACLs("allow both read topic orders"), Settings: sources.Settings{quotaOf("both"): {Limit: 2}},
 	}, a.There)
 }
 
@@ -186,7 +186,7 @@ func TestDeletedGrantIsReportedAndTheRestIsRepaired(t *testing.T) {
 	a := accessTo("allow etl read topic orders", "deny hr read topic orders")
 	a.Source.Settings[quotaOf("etl")] = messages.SettingValue{Limit: 1}
 	a.sync()
-	a.There = Grants{Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
+	a.There = Grants{Settings: sources.Settings{quotaOf("etl"): {Limit: 2}}}
 	require.True(t, hasRisk(a.sync()))
 	require.Equal(t, Grants{ACLs: a.Source.ACLs[1:], Settings: a.Source.Settings}, a.There)
 }
@@ -199,9 +199,9 @@ func TestAccessToMovedTopicsBelongsToTheTarget(t *testing.T) {
 	a.Moved = []string{"orders"}
 	want := Grants{
 		ACLs:     parseACLs("allow etl read topic orders", "allow etl read topic sums", "allow etl read group etl"),
-		Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}},
+		Settings: sources.Settings{quotaOf("etl"): {Limit: 2}},
 	}
-	a.There = Grants{ACLs: slices.Clone(want.ACLs), Settings: fetch.Settings{quotaOf("etl"): {Limit: 2}}}
+	a.There = Grants{ACLs: slices.Clone(want.ACLs), Settings: sources.Settings{quotaOf("etl"): {Limit: 2}}}
 	a.Source.ACLs = parseACLs("allow etl read topic sums", "allow leak read topic orders",
 		"allow new read topic orders")
 	a.sync()

@@ -3,8 +3,8 @@ package feed
 import (
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // Action is a piece of I/O that a feed asks its caller to perform. It is a pointer to one of the types in this file. In
@@ -75,7 +75,7 @@ type StopGuest struct {
 type Place struct {
 	Create []messages.PlannedTopic
 	Grow   []Growth
-	Join   []kraft.Assignment
+	Join   []targets.Assignment
 
 	Outcome
 }
@@ -90,16 +90,16 @@ type Growth struct {
 // Steer reassigns partitions without adding the guest, elects preferred leaders, and changes the ISRs of partitions
 // that the guest leads.
 type Steer struct {
-	Reassign []kraft.Assignment
+	Reassign []targets.Assignment
 	Elect    []messages.TopicPartition
-	ISR      []kraft.ISRChange
+	ISR      []targets.ISRChange
 
 	Outcome
 }
 
 // Follow fetches from hosts that lead, so that they add the guest to their ISRs.
 type Follow struct {
-	Ends []kraft.LogEnd
+	Ends []targets.LogEnd
 
 	Errs []error // one for each end
 	Outcome
@@ -116,7 +116,7 @@ type Compare struct {
 // HostComparison is one partition of [Compare].
 type HostComparison struct {
 	Comparison
-	Hosts []kraft.Replica
+	Hosts []targets.Replica
 	part  *partition
 	epoch int32 // the partition's leader epoch
 
@@ -139,7 +139,7 @@ type ReadSyncs struct {
 	GroupsOf []string
 
 	Syncs
-	Groups []kraft.Group
+	Groups []targets.Group
 	Outcome
 }
 
@@ -147,7 +147,7 @@ type ReadSyncs struct {
 type CompareGroups struct {
 	Topics []string
 
-	Theirs, Local []kraft.Group
+	Theirs, Local []targets.Group
 	Outcome
 }
 
@@ -172,7 +172,7 @@ type PrefixCheck struct {
 // batches below End.
 type Verify struct {
 	Comparison
-	Host      kraft.Replica
+	Host      targets.Replica
 	From, End int64
 	// Patient means that a return waits for the result, however slow the link is.
 	Patient bool
@@ -204,7 +204,7 @@ type SetConfigs struct {
 type Unlock struct {
 	Changes ConfigChanges
 	Topics  []string
-	Leaders []kraft.Replica
+	Leaders []targets.Replica
 
 	Outcome
 }
@@ -215,24 +215,24 @@ type ReadGroups struct {
 	Topics    []string
 	AskSynced bool
 
-	Groups []kraft.Group
+	Groups []targets.Group
 	Synced bool
 	Outcome
 }
 
 // SurveyGroups lists the target's groups, and reads the offsets of those in ReadBack.
 type SurveyGroups struct {
-	ReadBack []kraft.Group
+	ReadBack []targets.Group
 
-	Active  map[string]bool                // the groups with members
-	Offsets map[string][]kraft.GroupOffset // lacks the groups that cannot be read
-	Pending []string                       // the groups of ReadBack that have offsets in an open transaction
+	Active  map[string]bool                  // the groups with members
+	Offsets map[string][]targets.GroupOffset // lacks the groups that cannot be read
+	Pending []string                         // the groups of ReadBack that have offsets in an open transaction
 	Outcome
 }
 
 // Commit stores group offsets on the target.
 type Commit struct {
-	Groups []kraft.Group
+	Groups []targets.Group
 
 	Errs []error // one for each group
 	Outcome
@@ -240,13 +240,13 @@ type Commit struct {
 
 // ReadOriginals reads [messages.OriginalsGroup].
 type ReadOriginals struct {
-	Originals map[string]kraft.Original // by topic
+	Originals map[string]targets.Original // by topic
 	Outcome
 }
 
 // StoreOriginals stores the values of topics in [messages.OriginalsGroup].
 type StoreOriginals struct {
-	Originals map[string]kraft.Original
+	Originals map[string]targets.Original
 	IDs       map[string]messages.TopicID
 
 	Outcome
@@ -319,5 +319,5 @@ type Inspect struct {
 // Inspection is one partition of [Inspect].
 type Inspection struct {
 	Stored messages.TargetPartition
-	Leader kraft.Replica
+	Leader targets.Replica
 }

@@ -12,10 +12,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // spareID is a host that has no replicas at first.
@@ -41,7 +41,7 @@ func (s *simulation) beginMove(replicas ...int32) {
 	s.t.Helper()
 	s.startHost(spareID)
 	s.slowDown(input, spareID)
-	require.NoError(s.t, s.kafka.reassign(kraft.Assignment{TopicPartition: input, Replicas: replicas}))
+	require.NoError(s.t, s.kafka.reassign(targets.Assignment{TopicPartition: input, Replicas: replicas}))
 }
 
 // grow gives the topic of input count partitions, and returns their hosts once the guest leads them.
@@ -85,8 +85,8 @@ func (s *simulation) repeatLostMoves() {
 		isInSync := len(without(p.ISR, guestID)) == len(without(p.Replicas, guestID))
 		if isLost && isInSync &&
 			strings.Contains(fmt.Sprint(s.decision.Status.Findings, s.stored.Notes), "cannot complete") {
-			require.NoError(s.t, s.kafka.reassign(kraft.Assignment{TopicPartition: tp}))
-			require.NoError(s.t, s.kafka.reassign(kraft.Assignment{
+			require.NoError(s.t, s.kafka.reassign(targets.Assignment{TopicPartition: tp}))
+			require.NoError(s.t, s.kafka.reassign(targets.Assignment{
 				TopicPartition: tp, Replicas: without(p.Intended(), guestID),
 			}))
 		}
@@ -151,7 +151,7 @@ func TestGuestDoesNotCutAReassignmentShort(t *testing.T) {
 	risk := s.awaitRisk(protection.KindTargetStalled)
 	require.Regexp(t, `"topic":"orders","partition":0,"replicas":\[1,2,4\].* --cancel `, risk.Text)
 	require.ElementsMatch(t, hostIDs, s.kafka.partitions[input].ISR)
-	require.NoError(t, s.kafka.reassign(kraft.Assignment{TopicPartition: input}))
+	require.NoError(t, s.kafka.reassign(targets.Assignment{TopicPartition: input}))
 	s.requireFeedContinues()
 }
 
@@ -168,7 +168,7 @@ func TestNewPartitionsAreSpreadOverBrokersAndRacks(t *testing.T) {
 	racks := map[int32]string{1: "a", 2: "b", 3: "c", 4: "a", 5: "b", 6: "c"}
 	for id, rack := range racks {
 		s.startHost(id)
-		s.kafka.changeBroker(id, func(b *kraft.Broker) { b.Rack = rack })
+		s.kafka.changeBroker(id, func(b *targets.Broker) { b.Rack = rack })
 	}
 	leaders := map[int32]int{}
 	replicas := map[int32]int{}
@@ -259,7 +259,7 @@ func TestDeniedDeletionIsReportedAtOnce(t *testing.T) {
 }
 
 func TestOnlyALastingOrRefusedReadOfACLsIsARisk(t *testing.T) {
-	for err, wantAtOnce := range map[error]bool{errUnreachable: false, kraft.ErrDenied: true} {
+	for err, wantAtOnce := range map[error]bool{errUnreachable: false, targets.ErrDenied: true} {
 		s := fed(t)
 		s.accessErr = err
 		s.run(2 * accessInterval)

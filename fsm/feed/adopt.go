@@ -12,10 +12,10 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
-	"kagami/fetch/kraft"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/sources"
+	"kagami/messages/targets"
 )
 
 // adoptionsAtOnce limits the partitions of one [Adopt]. It is high, because each reads all groups of both clusters.
@@ -24,7 +24,7 @@ const adoptionsAtOnce = 2000
 // Adoption compares the local log with a log that the target had before this mirror fed it.
 type Adoption struct {
 	Comparison
-	Host kraft.Replica
+	Host targets.Replica
 	// FedEpoch is the partition's entry in [messages.AdoptedTopic].FedEpochs, or NoEpoch.
 	FedEpoch int32
 	// knowsFedEpoch means that no record with a leader epoch above FedEpoch is a copy, even if FedEpoch is NoEpoch.
@@ -92,7 +92,7 @@ func (a *Adoption) CopiedFrom() int64 {
 
 // NewAdoption returns the comparison for one partition of t. t describes the topic as the target must have it. log is
 // the source's log, or this cluster's copy of it.
-func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica, log Log, now time.Time) *Adoption {
+func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host targets.Replica, log Log, now time.Time) *Adoption {
 	stored := messages.TargetPartition{
 		Topic:        host.Topic,
 		Partition:    host.Partition,
@@ -125,7 +125,7 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host kraft.Replica
 }
 
 // Diverge compares the logs and sets a.Divergence. groups holds this cluster's group offsets.
-func (a *Adoption) Diverge(local LocalReader, host HostLog, groups []kraft.Group) (err error) {
+func (a *Adoption) Diverge(local LocalReader, host HostLog, groups []targets.Group) (err error) {
 	if err := a.findPrefix(local, host, groups); err != nil {
 		return err
 	}
@@ -169,7 +169,7 @@ func (a *Adoption) findOnceFed(host HostLog) error {
 	return err
 }
 
-func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Group) error {
+func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []targets.Group) error {
 	limit, err := a.searchLimit(local, host)
 	a.Divergence = Divergence{
 		Start:    host.Start,
@@ -214,7 +214,7 @@ func (a *Adoption) findPrefix(local LocalReader, host HostLog, groups []kraft.Gr
 }
 
 // With is like Diverge, and also sets a.Epochs and a.KeepBelow.
-func (a *Adoption) With(local LocalReader, host HostLog, groups []kraft.Group) (err error) {
+func (a *Adoption) With(local LocalReader, host HostLog, groups []targets.Group) (err error) {
 	if err := a.Diverge(local, host, groups); err != nil || a.prefix.last == nil {
 		return err
 	}
@@ -307,13 +307,13 @@ func (a *Adoption) isIdentical(local LocalReader, theirs batch.Header) (bool, er
 
 	ours, err := batch.ParseHeader(b)
 	ours.LeaderEpoch = theirs.LeaderEpoch
-	differsByCompaction := a.compacted && ours.ProducerID >= 0 && fetch.SameBeforeCompaction(ours, theirs)
+	differsByCompaction := a.compacted && ours.ProducerID >= 0 && sources.SameBeforeCompaction(ours, theirs)
 	return ours == theirs || differsByCompaction, err
 }
 
-func (a *Adoption) isNeededBelow(start int64, groups []kraft.Group) bool {
-	return start > a.Log.Start && slices.ContainsFunc(groups, func(g kraft.Group) bool {
-		return slices.ContainsFunc(g.Offsets, func(o kraft.GroupOffset) bool {
+func (a *Adoption) isNeededBelow(start int64, groups []targets.Group) bool {
+	return start > a.Log.Start && slices.ContainsFunc(groups, func(g targets.Group) bool {
+		return slices.ContainsFunc(g.Offsets, func(o targets.GroupOffset) bool {
 			return o.TopicPartition == a.Host.TopicPartition && a.Log.Start <= o.Offset && o.Offset < start
 		})
 	})

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // move says whether a topic's applications have moved from the target to the source, and with which offsets.
@@ -21,7 +21,7 @@ type move struct {
 // localOffsets holds this cluster's group offsets, by topic.
 type localOffsets map[string]messages.TopicOffsets
 
-func indexOffsets(groups []kraft.Group) localOffsets {
+func indexOffsets(groups []targets.Group) localOffsets {
 	index := localOffsets{}
 	for _, g := range groups {
 		for _, o := range g.Offsets {
@@ -62,7 +62,7 @@ func (local localOffsets) safeOffset(
 
 // Lowered returns the offsets of the target's groups that must move back before any log is truncated. local has this
 // cluster's groups. The result omits the groups that have members.
-func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
+func (a *Adopt) Lowered(local, theirs []targets.Group) (lowered []targets.Group) {
 	partitions := map[messages.TopicPartition]*Adoption{}
 	for _, p := range a.Partitions {
 		if p.Err == nil {
@@ -72,7 +72,7 @@ func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
 
 	index := indexOffsets(local)
 	for _, g := range theirs {
-		var offsets []kraft.GroupOffset
+		var offsets []targets.GroupOffset
 		for _, o := range g.Offsets {
 			p := partitions[o.TopicPartition]
 			if p == nil {
@@ -92,9 +92,9 @@ func (a *Adopt) Lowered(local, theirs []kraft.Group) (lowered []kraft.Group) {
 	return lowered
 }
 
-func withOffsets(g kraft.Group, offsets []kraft.GroupOffset) kraft.Group {
-	slices.SortFunc(offsets, func(a, b kraft.GroupOffset) int { return a.Compare(b.TopicPartition) })
-	return kraft.Group{Name: g.Name, Share: g.Share, Offsets: offsets}
+func withOffsets(g targets.Group, offsets []targets.GroupOffset) targets.Group {
+	slices.SortFunc(offsets, func(a, b targets.GroupOffset) int { return a.Compare(b.TopicPartition) })
+	return targets.Group{Name: g.Name, Share: g.Share, Offsets: offsets}
 }
 
 // earlierGroups tracks the groups that still have offsets from before an adoption.
@@ -148,9 +148,9 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 	}
 
 	local := indexOffsets(read.Local)
-	var lowered []kraft.Group
+	var lowered []targets.Group
 	for _, g := range read.Theirs {
-		var offsets []kraft.GroupOffset
+		var offsets []targets.GroupOffset
 		for _, o := range g.Offsets {
 			t := p.topic(o.Topic)
 			stored, isAdopted := p.Stored.Partitions[o.TopicPartition]

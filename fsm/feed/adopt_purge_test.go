@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 func TestAdoptionDoesNotReadASourceThatHasPurgedAllOfTheHostsOffsets(t *testing.T) {
@@ -14,7 +14,7 @@ func TestAdoptionDoesNotReadASourceThatHasPurgedAllOfTheHostsOffsets(t *testing.
 		a := &Adoption{FedEpoch: fedEpoch}
 		a.Log.Start = 100
 		a.Log.End = 200
-		purged := func(int64) ([]byte, error) { return nil, kraft.ErrOutOfRange }
+		purged := func(int64) ([]byte, error) { return nil, targets.ErrOutOfRange }
 		require.NoError(t, a.Diverge(purged, HostLog{Start: 10, End: 100}, nil))
 		require.Equal(t, "no batch in common is left", a.Replaced)
 		require.EqualValues(t, 10, a.At)
@@ -38,7 +38,7 @@ func TestHandedOverPartitionKeepsWhatItsStandbyHadLost(t *testing.T) {
 			_, p := adoptionOf(row.local, "abcx", 1)
 			row.adopted.HandedOver = true
 			row.adopted.FedEpochs = messages.Epochs{1}
-			a := NewAdoption(LocalTopic{}, row.adopted, kraft.Replica{}, p.Log, began)
+			a := NewAdoption(LocalTopic{}, row.adopted, targets.Replica{}, p.Log, began)
 			require.NoError(t, a.With(p.local, p.host, nil))
 			require.Equal(t, row.want, a.KeepBelow)
 		})

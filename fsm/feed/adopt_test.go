@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/targets"
 )
 
 // reverse lets the applications work on the target, and then exchanges it for a former source that has records of its
@@ -49,7 +49,7 @@ func (s *simulation) lock(t LocalTopic) {
 	maps.Copy(configs, messages.AdoptionLock())
 	_ = s.kafka.createTopic(t.Name, configs, slices.Repeat([][]int32{hostIDs}, int(t.Partitions))...)
 	id := s.kafka.topics[t.Name].ID
-	s.kafka.originals[t.Name] = kraft.Original{Guest: guestID, Retention: own, Unchanged: true}
+	s.kafka.originals[t.Name] = targets.Original{Guest: guestID, Retention: own, Unchanged: true}
 	s.stored.Topics = append(s.stored.Topics, messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: id})
 	s.stored.Adopted = append(s.stored.Adopted, messages.AdoptedTopic{
 		Name: t.Name, TargetID: id, Partitions: t.Partitions, Retention: own, HandedOver: true,
@@ -59,7 +59,7 @@ func (s *simulation) lock(t LocalTopic) {
 
 // diverge gives a partition of the former source the local records in several leader epochs, and both sides some of
 // their own.
-func (s *simulation) diverge(p kraft.Partition) {
+func (s *simulation) diverge(p targets.Partition) {
 	local := s.logs[p.TopicPartition]
 	local.ownFrom = int64(len(local.values))
 	values := slices.Clone(local.values[:max(0, len(local.values)-s.rand.IntN(2))])
@@ -181,7 +181,7 @@ func adoptionOf(local, host string, fedEpoch int32) (*Adoption, logPair) {
 	start := func(text string) int64 { return int64(len(text) - len(strings.TrimLeft(text, " "))) }
 	p.Log.Start, p.host.Start, p.keptSince = start(local), start(host), math.MaxInt64
 	return &Adoption{
-		Comparison: p.Comparison, Host: kraft.Replica{TopicPartition: input}, FedEpoch: fedEpoch,
+		Comparison: p.Comparison, Host: targets.Replica{TopicPartition: input}, FedEpoch: fedEpoch,
 		knowsFedEpoch: fedEpoch != messages.NoEpoch, leftOutBelow: messages.NoOffset,
 	}, p
 }
@@ -273,7 +273,7 @@ func TestTargetThatHasGoneBackInTimeIsNoticed(t *testing.T) {
 
 func TestReturnKeepsNoCopyOfRecordsThatWereNotMirrored(t *testing.T) {
 	p := pairOf("abc", "abc", false)
-	a := NewAdoption(LocalTopic{}, messages.AdoptedTopic{ByReturn: true}, kraft.Replica{}, p.Log, began)
+	a := NewAdoption(LocalTopic{}, messages.AdoptedTopic{ByReturn: true}, targets.Replica{}, p.Log, began)
 	require.NoError(t, a.With(p.local, p.host, nil))
 	require.Zero(t, a.Summary().CopyFrom)
 }
@@ -281,7 +281,7 @@ func TestReturnKeepsNoCopyOfRecordsThatWereNotMirrored(t *testing.T) {
 func TestAdoptionBringsBackWhatAGroupNeeds(t *testing.T) {
 	a, p := adoptionOf("abcDE", "  cx", 1)
 	require.NoError(t,
-		a.With(p.local, p.host, []kraft.Group{{Offsets: []kraft.GroupOffset{{TopicPartition: input, Offset: 1}}}}))
+		a.With(p.local, p.host, []targets.Group{{Offsets: []targets.GroupOffset{{TopicPartition: input, Offset: 1}}}}))
 	require.Zero(t, a.prefix.end)
 }
 
@@ -310,21 +310,23 @@ func TestAdoptedPartitionKeepsItsOlderRecords(t *testing.T) {
 
 func TestOffsetsInATailMoveBack(t *testing.T) {
 	a := Adopt{
-		Partitions: []*Adoption{{Host: kraft.Replica{TopicPartition: input}, Divergence: Divergence{At: 5, limit: 5}}},
+		Partitions: []*Adoption{{
+			Host: targets.Replica{TopicPartition: input}, Divergence: Divergence{At: 5, limit: 5},
+		}},
 	}
-	at := func(name string, tp messages.TopicPartition, offset int64) kraft.Group {
-		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	at := func(name string, tp messages.TopicPartition, offset int64) targets.Group {
+		return targets.Group{Name: name, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
-	require.Equal(t, []kraft.Group{at("ahead", input, 5)},
-		a.Lowered(nil, []kraft.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
+	require.Equal(t, []targets.Group{at("ahead", input, 5)},
+		a.Lowered(nil, []targets.Group{at("ahead", input, 8), at("behind", input, 4), at("other", tenant, 8)}))
 }
 
 func TestOffsetsMoveBackIntoRecordsThatTheTargetGetsAgain(t *testing.T) {
-	at := func(offset int64) []kraft.Group {
-		return []kraft.Group{{Name: group, Offsets: []kraft.GroupOffset{{TopicPartition: input, Offset: offset}}}}
+	at := func(offset int64) []targets.Group {
+		return []targets.Group{{Name: group, Offsets: []targets.GroupOffset{{TopicPartition: input, Offset: offset}}}}
 	}
 	purged := &Adoption{
-		Host:       kraft.Replica{TopicPartition: input},
+		Host:       targets.Replica{TopicPartition: input},
 		Divergence: Divergence{Start: 6, End: 9, At: 8, limit: 8},
 		move:       move{happened: true, offsets: messages.TopicOffsets{group: {input.Partition: 3}}},
 	}

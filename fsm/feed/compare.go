@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"time"
 
-	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/sources"
 )
 
 // VerifyBytes is the size of one read from a host, unless only a header is needed.
@@ -113,7 +113,7 @@ func (c Comparison) has(local LocalReader, theirs batch.Header) (bool, error) {
 
 	same := ours.BaseOffset == theirs.BaseOffset && ours.CRC == theirs.CRC
 	isGoneHere := ours.BaseOffset-ours.Hole() > theirs.LastOffset()
-	differsByCompaction := c.compacted && (isGoneHere || fetch.SameBeforeCompaction(ours, theirs))
+	differsByCompaction := c.compacted && (isGoneHere || sources.SameBeforeCompaction(ours, theirs))
 	return same || differsByCompaction, err
 }
 

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // syncConfigs gives the topics their local configs, and sets their lock again if someone has changed it.
@@ -83,7 +83,7 @@ func (p *pass) hasCaughtUp(t topic) bool {
 
 // endangersRecords reports whether a topic could remove or reject records that it keeps after the changes. The target's
 // default counts as harmful in either role.
-func endangersRecords(t kraft.Topic, changes map[string]*string) bool {
+func endangersRecords(t targets.Topic, changes map[string]*string) bool {
 	for key, wanted := range changes {
 		now, set := t.Configs[key]
 		isKnown := set && wanted != nil
@@ -123,7 +123,7 @@ func isFollowedKey(key string) bool {
 }
 
 // differingConfigs returns the changes that give the selected keys of a topic the wanted values.
-func differingConfigs(want map[string]string, t kraft.Topic, selected func(key string) bool) map[string]*string {
+func differingConfigs(want map[string]string, t targets.Topic, selected func(key string) bool) map[string]*string {
 	changes := missingConfigs(want, t)
 	for key := range t.Configs {
 		if _, wanted := want[key]; !wanted {
@@ -135,7 +135,7 @@ func differingConfigs(want map[string]string, t kraft.Topic, selected func(key s
 }
 
 // missingConfigs returns the wanted values that a topic does not have.
-func missingConfigs(want map[string]string, t kraft.Topic) map[string]*string {
+func missingConfigs(want map[string]string, t targets.Topic) map[string]*string {
 	changes := map[string]*string{}
 	for key, value := range want {
 		if now, set := t.Configs[key]; !set || now != value {

@@ -13,8 +13,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -48,14 +48,14 @@ type cycle struct {
 	// all fed topics.
 	final  []string
 	readAt time.Time // when the read of groups ended
-	groups []kraft.Group
+	groups []targets.Group
 	// unsynced is true for the topics whose group offsets may not have been copied from the source yet.
 	unsynced map[string]bool
 	active   map[string]bool // the groups with members on the target
 
 	before *Logs // the cycle's first reading of the logs, which sets the goal of the progress topics
 	goal   *Logs // what the target must reach, from a later reading for the other topics; nil until then
-	queue  []kraft.Group
+	queue  []targets.Group
 
 	skipped skippedGroups
 	err     error
@@ -77,7 +77,7 @@ type cycles struct {
 	outrun       bool
 	hasCommitted bool // an ordinary sync cycle has reached its commits
 
-	onTarget                map[string]kraft.Group // the offsets that the target is believed to have
+	onTarget                map[string]targets.Group // the offsets that the target is believed to have
 	readBackAt, recommitsAt time.Time
 	// cuts holds the offsets at which the guest has begun leader epochs since the last complete sync cycle. The
 	// target's log may have been truncated at those offsets.
@@ -196,7 +196,7 @@ func (p cyclePass) readGroups() {
 		for name := range p.cycle.unsynced {
 			p.cycle.unsynced[name] = p.cycle.unsynced[name] || (a.AskSynced && !a.Synced)
 		}
-		p.cycle.groups = slices.DeleteFunc(a.Groups, func(g kraft.Group) bool {
+		p.cycle.groups = slices.DeleteFunc(a.Groups, func(g targets.Group) bool {
 			return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup
 		})
 		p.cycle.step = cycleSurveying
@@ -227,13 +227,13 @@ func (p cyclePass) surveyGroups() {
 			return
 		}
 
-		g.onTarget = map[string]kraft.Group{}
+		g.onTarget = map[string]targets.Group{}
 		g.readBackAt = now
 		g.mustLower = len(g.cuts) > 0
 		g.pending = slices.DeleteFunc(a.Pending, func(name string) bool { return a.Active[name] })
 		for _, group := range a.ReadBack {
 			if offsets, read := a.Offsets[group.Name]; read {
-				g.onTarget[group.Name] = kraft.Group{Name: group.Name, Share: group.Share, Offsets: offsets}
+				g.onTarget[group.Name] = targets.Group{Name: group.Name, Share: group.Share, Offsets: offsets}
 			}
 		}
 	})
@@ -369,14 +369,14 @@ func (p cyclePass) planCommits() {
 
 // wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
 // from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
-func (p cyclePass) wantedOffsets(local kraft.Group) (wanted kraft.Group, differs bool) {
-	there := map[messages.TopicPartition]kraft.GroupOffset{}
+func (p cyclePass) wantedOffsets(local targets.Group) (wanted targets.Group, differs bool) {
+	there := map[messages.TopicPartition]targets.GroupOffset{}
 	consumed := map[string]bool{}
 	for _, o := range p.cycles.onTarget[local.Name].Offsets {
 		there[o.TopicPartition] = o
 	}
 
-	wanted = kraft.Group{Name: local.Name, Share: local.Share}
+	wanted = targets.Group{Name: local.Name, Share: local.Share}
 	for _, o := range local.Offsets {
 		theirs, known := there[o.TopicPartition]
 		delete(there, o.TopicPartition)
@@ -391,11 +391,11 @@ func (p cyclePass) wantedOffsets(local kraft.Group) (wanted kraft.Group, differs
 
 	for tp, o := range there {
 		if consumed[tp.Topic] && o.Offset >= 0 && !local.Share {
-			wanted.Offsets = append(wanted.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
+			wanted.Offsets = append(wanted.Offsets, targets.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
 			differs = true
 		}
 	}
-	slices.SortFunc(wanted.Offsets, func(a, b kraft.GroupOffset) int { return a.Compare(b.TopicPartition) })
+	slices.SortFunc(wanted.Offsets, func(a, b targets.GroupOffset) int { return a.Compare(b.TopicPartition) })
 	return wanted, differs
 }
 
@@ -409,7 +409,7 @@ func (p cyclePass) commitGroups() {
 		groups := p.cycle.queue[:n]
 		p.cycle.queue = p.cycle.queue[n:]
 		p.commit(groups, func(group string, err error) {
-			if errors.Is(err, kraft.ErrGroupDenied) {
+			if errors.Is(err, targets.ErrGroupDenied) {
 				p.cycle.skipped.denied = append(p.cycle.skipped.denied, group)
 			} else {
 				p.cycle.skipped.failed = append(p.cycle.skipped.failed, group)
@@ -430,11 +430,11 @@ func (p cyclePass) commitGroups() {
 }
 
 // commit stores the groups' offsets on the target, but only for the topics that are still fed.
-func (p *pass) commit(groups []kraft.Group, failed func(group string, err error)) {
+func (p *pass) commit(groups []targets.Group, failed func(group string, err error)) {
 	g := &p.cycles
 	a := &Commit{}
 	for _, group := range groups {
-		var offsets []kraft.GroupOffset
+		var offsets []targets.GroupOffset
 		for _, o := range group.Offsets {
 			if t := p.topic(o.Topic); t.isFollowed() {
 				o.TopicID = t.there.ID
@@ -463,8 +463,8 @@ func (p *pass) commit(groups []kraft.Group, failed func(group string, err error)
 	})
 }
 
-func (g *cycles) noteCommitted(group kraft.Group) {
-	offsets := map[messages.TopicPartition]kraft.GroupOffset{}
+func (g *cycles) noteCommitted(group targets.Group) {
+	offsets := map[messages.TopicPartition]targets.GroupOffset{}
 	for _, o := range slices.Concat(g.onTarget[group.Name].Offsets, group.Offsets) {
 		offsets[o.TopicPartition] = o
 	}
@@ -500,9 +500,9 @@ func (p cyclePass) completeCycle() {
 // cannot wait for a sync cycle, because a cycle waits for all partitions.
 func (p *pass) lowerTruncated() {
 	g := &p.cycles
-	var groups []kraft.Group
+	var groups []targets.Group
 	for _, name := range slices.Sorted(maps.Keys(g.onTarget)) {
-		lowered := kraft.Group{Name: name, Share: g.onTarget[name].Share}
+		lowered := targets.Group{Name: name, Share: g.onTarget[name].Share}
 		for _, o := range g.onTarget[name].Offsets {
 			if cut, known := g.cuts[o.TopicPartition]; known && o.Offset > cut && p.topic(o.Topic).isFollowed() {
 				o.Offset = cut

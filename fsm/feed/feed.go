@@ -5,8 +5,8 @@ import (
 	"maps"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -27,7 +27,7 @@ type Input struct {
 	Stored *metadata.Target
 	Topics []LocalTopic // the mirror's or the return's topics, sorted by name
 	// View includes all changes that the target committed before ViewAt.
-	View   *kraft.Snapshot
+	View   *targets.Snapshot
 	ViewAt time.Time
 	Guest  Guest
 	// Unready, if set, says why the target cannot be observed. The feed then changes nothing there.
@@ -59,7 +59,7 @@ type LocalTopic struct {
 type Guest struct {
 	Running      bool
 	Address      string
-	Registration kraft.Registration
+	Registration targets.Registration
 	RemovedAt    []time.Time // when someone last removed the registration, oldest first
 	Problem      error       // the error of the last heartbeat
 	Rejection    error       // why the listener last rejected a connection
@@ -89,8 +89,8 @@ type Decision struct {
 // Feed holds what is known about one target in memory. It is not safe for concurrent use.
 type Feed struct {
 	logs       *Logs
-	view       *kraft.Snapshot   // the target's metadata at the last decision
-	assigned   []kraft.Partition // the partitions in view that have the guest among their replicas
+	view       *targets.Snapshot   // the target's metadata at the last decision
+	assigned   []targets.Partition // the partitions in view that have the guest among their replicas
 	partitions map[partitionKey]*partition
 	lanes      [laneCount]laneState
 
@@ -131,7 +131,7 @@ func New() *Feed {
 		deletionDeniedAt: map[messages.TopicID]time.Time{},
 		problemsSince:    problemTimes{},
 		saved:            map[messages.TopicID]bool{},
-		cycles:           cycles{onTarget: map[string]kraft.Group{}, cuts: map[messages.TopicPartition]int64{}},
+		cycles:           cycles{onTarget: map[string]targets.Group{}, cuts: map[messages.TopicPartition]int64{}},
 	}
 }
 

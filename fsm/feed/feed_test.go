@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // fed returns a simulation whose target has some records and the group's offset.
@@ -36,7 +36,7 @@ func (s *simulation) lose() {
 
 func (s *simulation) slowDown(tp messages.TopicPartition, hosts ...int32) {
 	for _, id := range hosts {
-		s.slow[kraft.Replica{TopicPartition: tp, Broker: id}] = true
+		s.slow[targets.Replica{TopicPartition: tp, Broker: id}] = true
 	}
 }
 
@@ -239,7 +239,7 @@ func TestNewTopicOfAnotherMirrorIsGivenBack(t *testing.T) {
 	s := fed(t)
 	require.NoError(t, s.kafka.createTopic(tenant.Topic, messages.TargetLock(), []int32{guestID}))
 	other := int32(guestID + 1)
-	view := &kraft.Snapshot{Brokers: map[int32]kraft.Broker{guestID: s.kafka.brokers[guestID]}}
+	view := &targets.Snapshot{Brokers: map[int32]targets.Broker{guestID: s.kafka.brokers[guestID]}}
 	require.ErrorContains(t, checkJoin(view, s.kafka.partitions[tenant], other, ""), "another mirror")
 
 	s.run(5 * time.Second)

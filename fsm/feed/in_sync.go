@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // addUnderReplicated sets s.UnderReplicated, and adds a note unless that is 0. As in Kafka, a replica that a
@@ -53,7 +53,7 @@ func (p reporter) addUnderReplicated(s *Status) {
 }
 
 // addHosts sets the fields Hosts and InSyncAt of a partition's row.
-func (f *Feed) addHosts(row *messages.TargetProgress, there kraft.Partition, guest int32) {
+func (f *Feed) addHosts(row *messages.TargetProgress, there targets.Partition, guest int32) {
 	row.Hosts = slices.Sorted(slices.Values(without(there.Intended(), guest)))
 	part := f.partitions[partitionKey{there.TopicID, there.Partition}]
 	if f.blind || part == nil || !part.leads(there) {

@@ -9,9 +9,9 @@ import (
 	"strconv"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/targets"
 )
 
 const (
@@ -103,22 +103,22 @@ func (l *replicaLog) follow(leader *replicaLog) {
 }
 
 type kafkaModel struct {
-	brokers    map[int32]kraft.Broker
-	topics     map[string]kraft.Topic
-	partitions map[messages.TopicPartition]kraft.Partition
-	logs       map[kraft.Replica]*replicaLog
+	brokers    map[int32]targets.Broker
+	topics     map[string]targets.Topic
+	partitions map[messages.TopicPartition]targets.Partition
+	logs       map[targets.Replica]*replicaLog
 	offsets    map[messages.TopicPartition]int64 // of the only group
-	originals  map[string]kraft.Original
+	originals  map[string]targets.Original
 	acls       map[messages.ACL]bool
 	counter    int64 // for broker epochs and topic IDs
 }
 
 func newKafkaModel() *kafkaModel {
 	k := &kafkaModel{
-		brokers: map[int32]kraft.Broker{}, topics: map[string]kraft.Topic{},
-		partitions: map[messages.TopicPartition]kraft.Partition{},
-		logs:       map[kraft.Replica]*replicaLog{}, offsets: map[messages.TopicPartition]int64{},
-		originals: map[string]kraft.Original{}, acls: map[messages.ACL]bool{},
+		brokers: map[int32]targets.Broker{}, topics: map[string]targets.Topic{},
+		partitions: map[messages.TopicPartition]targets.Partition{},
+		logs:       map[targets.Replica]*replicaLog{}, offsets: map[messages.TopicPartition]int64{},
+		originals: map[string]targets.Original{}, acls: map[messages.ACL]bool{},
 	}
 	for _, id := range hostIDs {
 		k.register(id)
@@ -127,8 +127,8 @@ func newKafkaModel() *kafkaModel {
 	return k
 }
 
-func (k *kafkaModel) snapshot() *kraft.Snapshot {
-	s := &kraft.Snapshot{
+func (k *kafkaModel) snapshot() *targets.Snapshot {
+	s := &targets.Snapshot{
 		Brokers: maps.Clone(k.brokers), Topics: maps.Clone(k.topics), Partitions: maps.Clone(k.partitions),
 		Names: map[messages.TopicID]string{},
 	}
@@ -138,13 +138,13 @@ func (k *kafkaModel) snapshot() *kraft.Snapshot {
 	return s
 }
 
-func (k *kafkaModel) sortedPartitions() []kraft.Partition {
-	return slices.SortedFunc(maps.Values(k.partitions), func(a, b kraft.Partition) int {
+func (k *kafkaModel) sortedPartitions() []targets.Partition {
+	return slices.SortedFunc(maps.Values(k.partitions), func(a, b targets.Partition) int {
 		return a.Compare(b.TopicPartition)
 	})
 }
 
-func (k *kafkaModel) log(r kraft.Replica) *replicaLog {
+func (k *kafkaModel) log(r targets.Replica) *replicaLog {
 	if k.logs[r] == nil {
 		k.logs[r] = &replicaLog{}
 	}
@@ -159,10 +159,11 @@ func (k *kafkaModel) inSync(tp messages.TopicPartition) (logs []*replicaLog) {
 	return logs
 }
 
-func (k *kafkaModel) register(id int32) kraft.Registration {
+func (k *kafkaModel) register(id int32) targets.Registration {
 	k.counter++
-	k.brokers[id] = kraft.Broker{
-		Registration: kraft.Registration{BrokerID: id, Epoch: k.counter}, Endpoints: []kraft.Endpoint{{}}, Fenced: true,
+	k.brokers[id] = targets.Broker{
+		Registration: targets.Registration{BrokerID: id, Epoch: k.counter},
+		Endpoints:    []targets.Endpoint{{}}, Fenced: true,
 		Guest: id == guestID,
 	}
 	return k.brokers[id].Registration
@@ -173,14 +174,14 @@ func (k *kafkaModel) unregister(id int32) {
 	delete(k.brokers, id)
 }
 
-func (k *kafkaModel) changeBroker(id int32, change func(*kraft.Broker)) {
+func (k *kafkaModel) changeBroker(id int32, change func(*targets.Broker)) {
 	b := k.brokers[id]
 	change(&b)
 	k.brokers[id] = b
 }
 
 func (k *kafkaModel) cordon(id int32) {
-	k.changeBroker(id, func(b *kraft.Broker) {
+	k.changeBroker(id, func(b *targets.Broker) {
 		b.Directories = []messages.TopicID{{1}}
 		b.CordonedDirectories = b.Directories
 	})
@@ -220,7 +221,7 @@ func (k *kafkaModel) setFenced(id int32, fenced bool) {
 }
 
 // update completes a partition's reassignment if it can, elects a leader if it needs one, and stores it.
-func (k *kafkaModel) update(p kraft.Partition) {
+func (k *kafkaModel) update(p targets.Partition) {
 	old := k.partitions[p.TopicPartition]
 	wanted := p.Intended()
 	isr := slices.DeleteFunc(slices.Clone(p.ISR), func(id int32) bool { return !slices.Contains(wanted, id) })
@@ -255,7 +256,7 @@ func (k *kafkaModel) createTopic(name string, configs map[string]string, assignm
 		return errRejected
 	}
 	k.counter++
-	k.topics[name] = kraft.Topic{
+	k.topics[name] = targets.Topic{
 		ID: messages.TopicID{0: 1, 14: byte(k.counter >> 8), 15: byte(k.counter)}, Configs: configs,
 	}
 	k.addPartitions(name, assignments)
@@ -265,7 +266,7 @@ func (k *kafkaModel) createTopic(name string, configs map[string]string, assignm
 func (k *kafkaModel) addPartitions(name string, assignments [][]int32) {
 	t := k.topics[name]
 	for _, replicas := range assignments {
-		p := kraft.Partition{
+		p := targets.Partition{
 			TopicPartition: messages.TopicPartition{Topic: name, Partition: t.Partitions}, TopicID: t.ID,
 			Replicas: replicas,
 		}
@@ -280,7 +281,9 @@ func (k *kafkaModel) addPartitions(name string, assignments [][]int32) {
 func (k *kafkaModel) deleteTopic(name string) {
 	delete(k.topics, name)
 	delete(k.originals, name)
-	maps.DeleteFunc(k.partitions, func(tp messages.TopicPartition, _ kraft.Partition) bool { return tp.Topic == name })
+	maps.DeleteFunc(k.partitions, func(tp messages.TopicPartition, _ targets.Partition) bool {
+		return tp.Topic == name
+	})
 	maps.DeleteFunc(k.offsets, func(tp messages.TopicPartition, _ int64) bool { return tp.Topic == name })
 }
 
@@ -326,7 +329,7 @@ func (k *kafkaModel) clean(ageOf func(value string) time.Duration) {
 	}
 }
 
-func (k *kafkaModel) reassign(a kraft.Assignment) error {
+func (k *kafkaModel) reassign(a targets.Assignment) error {
 	p, exists := k.partitions[a.TopicPartition]
 	notIn := func(ids, others []int32) []int32 {
 		return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(others, id) })
@@ -362,13 +365,13 @@ func (k *kafkaModel) electPreferred(tp messages.TopicPartition) error {
 	return nil
 }
 
-func (k *kafkaModel) alterISR(leader kraft.Registration, c kraft.ISRChange) error {
+func (k *kafkaModel) alterISR(leader targets.Registration, c targets.ISRChange) error {
 	p := k.partitions[c.Current.TopicPartition]
 	if p.TopicID != c.Current.TopicID || p.PartitionEpoch != c.Current.PartitionEpoch || p.Leader != leader.BrokerID {
 		return errRejected
 	}
 	p.ISR = nil
-	for _, member := range slices.Concat([]kraft.Registration{leader}, c.Followers) {
+	for _, member := range slices.Concat([]targets.Registration{leader}, c.Followers) {
 		if !k.brokers[member.BrokerID].IsLiveAs(member) {
 			return errRejected
 		}

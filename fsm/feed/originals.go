@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -30,7 +30,7 @@ type originals struct {
 }
 
 type original struct {
-	kraft.Original
+	targets.Original
 	storedAt time.Time // when this feed last stored the value, or zero
 }
 
@@ -71,7 +71,7 @@ func (p *pass) syncOriginals() {
 		return
 	}
 
-	a := &StoreOriginals{Originals: map[string]kraft.Original{}, IDs: map[string]messages.TopicID{}}
+	a := &StoreOriginals{Originals: map[string]targets.Original{}, IDs: map[string]messages.TopicID{}}
 	slices.SortStableFunc(topics, func(a, b topic) int {
 		return o.known[a.there.ID].storedAt.Compare(o.known[b.there.ID].storedAt)
 	})
@@ -112,8 +112,8 @@ func (p *pass) syncOriginals() {
 }
 
 // original returns what the target must have stored about a topic.
-func (p *pass) original(t topic) kraft.Original {
-	o := kraft.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
+func (p *pass) original(t topic) targets.Original {
+	o := targets.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
 	if t.adopted != nil && p.adoption.catchesUp {
 		o.Configs = t.adopted.Replaced
 		o.Retention = t.adopted.Retention

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // PartitionState names the work in progress on a partition of the target.
@@ -68,7 +68,7 @@ type partition struct {
 	leaderEpoch int32   // the guest's last leader epoch, or the one that is being stored
 	servedFrom  int64   // the offset at which leaderEpoch began
 	isr         ISR     // as of isrView
-	isrView     *kraft.Snapshot
+	isrView     *targets.Snapshot
 	readErr     error // why the last read for a broker failed
 
 	committed mark // the target's high watermark, as it was last known
@@ -83,7 +83,7 @@ type partition struct {
 // mark is an offset in a generation of the local log.
 type mark struct{ offset, generation int64 }
 
-func (f *Feed) partition(there kraft.Partition) *partition {
+func (f *Feed) partition(there targets.Partition) *partition {
 	key := partitionKey{there.TopicID, there.Partition}
 	if f.partitions[key] == nil {
 		f.partitions[key] = &partition{
@@ -96,7 +96,7 @@ func (f *Feed) partition(there kraft.Partition) *partition {
 }
 
 // leads reports whether the guest serves the partition in its current leader epoch.
-func (part *partition) leads(there kraft.Partition) bool {
+func (part *partition) leads(there targets.Partition) bool {
 	return part.leader != nil && part.leaderEpoch == there.LeaderEpoch
 }
 
@@ -116,7 +116,7 @@ func without(brokers []int32, id int32) []int32 {
 }
 
 // isrOf returns the controller's state of a partition that the guest leads.
-func (part *partition) isrOf(there kraft.Partition, view *kraft.Snapshot) ISR {
+func (part *partition) isrOf(there targets.Partition, view *targets.Snapshot) ISR {
 	if part.isrView != view {
 		part.isr = ISR{
 			PartitionEpoch: there.PartitionEpoch,
@@ -171,7 +171,7 @@ func (f *Feed) endFollow(a *Follow) {
 		a.Fail(end.Topic, err)
 
 		part := f.partitions[partitionKey{end.TopicID, end.Partition}]
-		if part != nil && errors.Is(err, kraft.ErrLogEndMoved) {
+		if part != nil && errors.Is(err, targets.ErrLogEndMoved) {
 			part.forget()
 		}
 	}
@@ -190,7 +190,7 @@ func (p *pass) needsGuest() bool {
 }
 
 // dependsOnGuest reports whether the guest is the only replica that the target could elect.
-func (p *pass) dependsOnGuest(there kraft.Partition) bool {
+func (p *pass) dependsOnGuest(there targets.Partition) bool {
 	if !slices.Contains(there.Replicas, p.guestID) {
 		return false
 	}
@@ -224,7 +224,7 @@ type step struct {
 	*pass
 	*requests
 	topic topic
-	there kraft.Partition
+	there targets.Partition
 	part  *partition
 }
 
@@ -321,7 +321,7 @@ func (s step) takeOver(log Log) (PartitionState, error) {
 		s.steer.Elect = append(s.steer.Elect, s.there.TopicPartition)
 		return PartitionElecting, nil
 	}
-	s.follow.Ends = append(s.follow.Ends, kraft.LogEnd{Replica: s.there.LeaderReplica(), Offset: s.part.hostEnd})
+	s.follow.Ends = append(s.follow.Ends, targets.LogEnd{Replica: s.there.LeaderReplica(), Offset: s.part.hostEnd})
 	return PartitionFollowing, nil
 }
 
@@ -346,7 +346,7 @@ func (s step) open(log Log) (PartitionState, error) {
 	case !compared:
 		return s.askToCompare(log, slices.Sorted(maps.Keys(part.isrOf(s.there, s.View).Live)))
 	case part.prefix.refills && !s.isAlone(): // no broker may be elected while it lacks committed records
-		s.steer.ISR = append(s.steer.ISR, kraft.ISRChange{Current: s.there})
+		s.steer.ISR = append(s.steer.ISR, targets.ISRChange{Current: s.there})
 		return PartitionOpening, nil
 	}
 
@@ -410,9 +410,9 @@ func (s step) lead(log Log) (PartitionState, error) {
 	members, changed := s.part.leader.NextISR(isr, log.End, s.Now)
 	switch {
 	case changed:
-		change := kraft.ISRChange{Current: s.there}
+		change := targets.ISRChange{Current: s.there}
 		for _, id := range members {
-			change.Followers = append(change.Followers, kraft.Registration{BrokerID: id, Epoch: isr.Live[id]})
+			change.Followers = append(change.Followers, targets.Registration{BrokerID: id, Epoch: isr.Live[id]})
 		}
 		s.steer.ISR = append(s.steer.ISR, change)
 		s.waiting = true

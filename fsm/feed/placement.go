@@ -5,21 +5,21 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // placer chooses hosts for the partitions of one topic. The feed cannot leave that to Kafka, which would count the
 // guest toward the replication factor. Like Kafka's StripedReplicaPlacer, it puts the replicas of a partition into
 // different racks, spreads the preferred leaders and the replicas over the brokers, and uses stopped brokers last.
 type placer struct {
-	brokers           map[int32]kraft.Broker
+	brokers           map[int32]targets.Broker
 	hosts             []int32 // those that accept new replicas, in order
 	start             int     // varies the choice among equal hosts between topics
 	leaders, replicas map[int32]int
 }
 
-func newPlacer(view *kraft.Snapshot, guest int32, topic string) *placer {
+func newPlacer(view *targets.Snapshot, guest int32, topic string) *placer {
 	hosts := slices.DeleteFunc(slices.Sorted(maps.Keys(view.Brokers)), func(id int32) bool {
 		return id == guest || view.Brokers[id].Guest || view.Brokers[id].Cordoned()
 	})
@@ -76,7 +76,7 @@ func (pl *placer) cost(host int32, chosen []int32) []int {
 
 // addHosts adds running hosts to those of an existing partition until it has count of them, or none is left. A
 // reassignment to a stopped broker would not complete.
-func addHosts(view *kraft.Snapshot, guest int32, there kraft.Partition, count int) []int32 {
+func addHosts(view *targets.Snapshot, guest int32, there targets.Partition, count int) []int32 {
 	hosts := view.HostsOf(there, guest)
 	if len(hosts) >= count {
 		return hosts
@@ -89,7 +89,7 @@ func addHosts(view *kraft.Snapshot, guest int32, there kraft.Partition, count in
 // planGrowth places the partitions that a topic lacks on the target. Kafka requires that each has as many replicas as
 // partition 0 has now, so ok is false if there are too few hosts. During a reassignment that is more than the topic
 // needs, and the guest removes the surplus when it joins.
-func planGrowth(view *kraft.Snapshot, guest int32, t topic) (_ Growth, ok bool) {
+func planGrowth(view *targets.Snapshot, guest int32, t topic) (_ Growth, ok bool) {
 	pl := newPlacer(view, guest, t.Name)
 	for n := range t.there.Partitions {
 		pl.count(view.HostsOf(view.Partitions[messages.TopicPartition{Topic: t.Name, Partition: n}], guest))
@@ -113,6 +113,6 @@ func planGrowth(view *kraft.Snapshot, guest int32, t topic) (_ Growth, ok bool) 
 	return g, true
 }
 
-func intendedHostCount(there kraft.Partition, guest int32) int {
+func intendedHostCount(there targets.Partition, guest int32) int {
 	return len(without(there.Intended(), guest))
 }

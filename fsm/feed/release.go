@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -130,7 +130,7 @@ func (p *pass) hasEnoughInSync(t topic) bool {
 }
 
 // neededInSync returns how many hosts must be in the ISR of a partition for it to accept writes without the guest.
-func (t topic) neededInSync(there kraft.Partition, guest int32) int {
+func (t topic) neededInSync(there targets.Partition, guest int32) int {
 	return max(1, min(t.MinISR, len(without(there.Replicas, guest))))
 }
 
@@ -172,7 +172,7 @@ func (p *pass) unlockTopics() {
 
 	for t := range p.topicsThat(func(t topic) bool { return p.isGivenBack(t) && t.isLocked() && p.hasLeft(t) }) {
 		a.Topics = append(a.Topics, t.Name)
-		original := kraft.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}
+		original := targets.Original{Configs: t.adopted.Replaced, Retention: t.adopted.Retention}
 		a.Changes[t.Name] = original.Unlock(t.there.Configs)
 	}
 

@@ -9,14 +9,14 @@ import (
 	"maps"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // SaveTopics quarantines all records that this cluster lacks of the given partitions. It may take hours.
 type SaveTopics struct {
-	Leaders []kraft.Replica
+	Leaders []targets.Replica
 
 	Outcome
 }
@@ -60,7 +60,7 @@ func (p *pass) replaceTopics() {
 	if len(deletion.IDs) > 0 && p.isFree(laneDelete) {
 		p.start(laneDelete, deletion, func(time.Time) {
 			for name, err := range deletion.ByTopic {
-				if errors.Is(err, kraft.ErrTopicDenied) {
+				if errors.Is(err, targets.ErrTopicDenied) {
 					deletion.ByTopic[name] = errors.New("to replace it, grant the guest's user DELETE on it there")
 				}
 			}

@@ -10,14 +10,14 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // isMoving reports whether a reassignment is adding or removing hosts.
-func isMoving(there kraft.Partition, guest int32) bool {
+func isMoving(there targets.Partition, guest int32) bool {
 	return len(without(slices.Concat(there.Adding, there.Removing), guest)) > 0
 }
 
@@ -26,7 +26,7 @@ func isMoving(there kraft.Partition, guest int32) bool {
 //
 // A request that only reorders the replicas leaves a running reassignment as it is. After one that adds the guest,
 // Kafka waits for the guest alone, and would remove the old replicas before the new ones have the records.
-func checkJoin(view *kraft.Snapshot, there kraft.Partition, guest int32, address string) error {
+func checkJoin(view *targets.Snapshot, there targets.Partition, guest int32, address string) error {
 	if cordoned := view.CordonedHosts(there, guest); len(cordoned) > 0 {
 		return fmt.Errorf("the guest cannot join it while broker %d is cordoned; "+
 			"move the replica to another broker, or remove cordoned.log.dirs there", cordoned[0])
@@ -53,7 +53,7 @@ func checkJoin(view *kraft.Snapshot, there kraft.Partition, guest int32, address
 
 // describeReplicas returns notes about the topics that a handover leaves with other replicas than they should have.
 // Their texts hold both before and after it.
-func describeReplicas(view *kraft.Snapshot, guest int32, topics iter.Seq[topic]) (notes []protection.Finding) {
+func describeReplicas(view *targets.Snapshot, guest int32, topics iter.Seq[topic]) (notes []protection.Finding) {
 	byText := map[string][]string{}
 	for t := range topics {
 		for tp := range t.partitions {
@@ -72,7 +72,7 @@ func describeReplicas(view *kraft.Snapshot, guest int32, topics iter.Seq[topic])
 	return notes
 }
 
-func replicaFaults(view *kraft.Snapshot, guest int32, t topic, there kraft.Partition) (texts []string) {
+func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.Partition) (texts []string) {
 	const repair = "with kafka-reassign-partitions.sh"
 	for _, id := range view.MissingHosts(there, guest) {
 		texts = append(texts, fmt.Sprintf("its replicas on broker %d of the target are missing, because that broker "+
@@ -94,7 +94,7 @@ func replicaFaults(view *kraft.Snapshot, guest int32, t topic, there kraft.Parti
 }
 
 // grow adds the requests that give a topic its missing partitions.
-func (a *Place) grow(view *kraft.Snapshot, guest int32, t topic) error {
+func (a *Place) grow(view *targets.Snapshot, guest int32, t topic) error {
 	if g, ok := planGrowth(view, guest, t); ok {
 		a.Grow = append(a.Grow, g)
 		return nil
@@ -110,15 +110,15 @@ func (a *Place) grow(view *kraft.Snapshot, guest int32, t topic) error {
 		"add or uncordon one, or give partition 0 fewer replicas", len(without(first.Replicas, guest)))
 }
 
-func (a *Place) join(there kraft.Partition, guest int32, hosts []int32) {
+func (a *Place) join(there targets.Partition, guest int32, hosts []int32) {
 	replicas := slices.Concat([]int32{guest}, hosts)
-	a.Join = append(a.Join, kraft.Assignment{TopicPartition: there.TopicPartition, Replicas: replicas})
+	a.Join = append(a.Join, targets.Assignment{TopicPartition: there.TopicPartition, Replicas: replicas})
 }
 
 // lostDestination returns a host that was unregistered while a reassignment was adding it. Once the guest's next
 // request has left that host out, Kafka lists it as both adding and removing, and waits forever even if the broker
 // returns. The guest does not cancel the move, which could remove replicas that a handover needs.
-func lostDestination(view *kraft.Snapshot, there kraft.Partition, guest int32) (host int32, found bool) {
+func lostDestination(view *targets.Snapshot, there targets.Partition, guest int32) (host int32, found bool) {
 	for _, id := range without(there.Adding, guest) {
 		if !view.IsRegistered(id) || slices.Contains(there.Removing, id) {
 			return id, true

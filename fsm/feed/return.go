@@ -11,7 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/messages"
 )
@@ -265,7 +264,7 @@ func (p *returnPass) describeReturn() (s Status) {
 			if err := p.copies[tp].Failure; err != nil {
 				s.Return.Failed = true
 				s.Problem = fmt.Sprintf("partition %s has failed: %s; "+
-					"run kagami target remove, and then kagami reverse", tp, kraft.Explain(err))
+					"run kagami target remove, and then kagami reverse", tp, oneLine(err))
 				return s
 			}
 		}

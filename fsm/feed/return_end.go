@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // keepsOwnConfigs reports whether a return changes only the lock of a topic, and what the operator has decided.
@@ -106,7 +106,7 @@ func (p *returnPass) hasLeftAll() bool {
 		}
 	}
 
-	isAssigned := func(there kraft.Partition) bool {
+	isAssigned := func(there targets.Partition) bool {
 		_, removable := p.View.Removal(there, p.guestID)
 		return p.topic(there.Topic).isOurs() && removable && !p.dependsOnGuest(there)
 	}

@@ -4,14 +4,14 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // ReturnGroups holds the groups of both clusters, with their offsets in the partitions of a return.
 type ReturnGroups struct {
-	Local  []kraft.Group
-	Theirs map[string]kraft.Group // on the target, by name
+	Local  []targets.Group
+	Theirs map[string]targets.Group // on the target, by name
 	// Rewound has the rewound topics. In those, a group for which IsMirrored is true keeps only its local offsets.
 	Rewound    map[string]bool
 	IsMirrored func(group string) bool
@@ -28,8 +28,8 @@ type ReturnGroups struct {
 // Active is set in the result if the group has members on the target, which prevents the commit.
 func (b ReturnGroups) Merge(
 	partitions map[messages.TopicPartition]messages.TargetPartition,
-) (commits []kraft.Group, kept []string) {
-	local := map[string]kraft.Group{}
+) (commits []targets.Group, kept []string) {
+	local := map[string]targets.Group{}
 	for _, g := range b.Local {
 		local[g.Name] = g
 	}
@@ -37,7 +37,7 @@ func (b ReturnGroups) Merge(
 	all := maps.Collect(maps.All(b.Theirs))
 	maps.Copy(all, local)
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		g := kraft.Group{Name: name, Share: all[name].Share, Active: b.Theirs[name].Active}
+		g := targets.Group{Name: name, Share: all[name].Share, Active: b.Theirs[name].Active}
 		replaced := map[messages.TopicPartition]bool{}
 		consumed := map[string]bool{}
 		for _, o := range local[name].Offsets {
@@ -56,7 +56,7 @@ func (b ReturnGroups) Merge(
 			switch {
 			case replaced[o.TopicPartition]:
 			case !g.Share && consumed[o.Topic], !g.Share && b.Rewound[o.Topic] && b.IsMirrored(name):
-				g.Offsets = append(g.Offsets, kraft.GroupOffset{
+				g.Offsets = append(g.Offsets, targets.GroupOffset{
 					TopicPartition: o.TopicPartition,
 					Offset:         messages.NoOffset,
 				})
@@ -74,7 +74,7 @@ func (b ReturnGroups) Merge(
 			}
 		}
 
-		slices.SortFunc(g.Offsets, func(x, y kraft.GroupOffset) int { return x.Compare(y.TopicPartition) })
+		slices.SortFunc(g.Offsets, func(x, y targets.GroupOffset) int { return x.Compare(y.TopicPartition) })
 		if len(g.Offsets) > 0 {
 			commits = append(commits, g)
 		}

@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 func TestNoGroupSkipsCopiedRecords(t *testing.T) {
@@ -22,20 +22,20 @@ func TestNoGroupSkipsCopiedRecords(t *testing.T) {
 			Divergence: messages.Divergence{DivergedAt: 100, SaveFrom: 150},
 		},
 	}
-	group := func(name string, tp messages.TopicPartition, offset int64) kraft.Group {
-		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	group := func(name string, tp messages.TopicPartition, offset int64) targets.Group {
+		return targets.Group{Name: name, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
-	running := kraft.Group{Name: "running", Active: true}
-	theirs := map[string]kraft.Group{"running": running}
-	for _, g := range []kraft.Group{
+	running := targets.Group{Name: "running", Active: true}
+	theirs := map[string]targets.Group{"running": running}
+	for _, g := range []targets.Group{
 		group("below", kept, 50), group("in-tail", kept, 120), group("moved", kept, 130), group("old-epoch", whole, 50),
 	} {
 		theirs[g.Name] = g
 	}
-	local := []kraft.Group{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
+	local := []targets.Group{group("moved", kept, 110), group("past-markers", kept, 201), group("running", kept, 5)}
 	running.Offsets = local[2].Offsets
 	commits, named := ReturnGroups{Local: local, Theirs: theirs}.Merge(partitions)
-	require.Equal(t, []kraft.Group{
+	require.Equal(t, []targets.Group{
 		group("in-tail", kept, 100), group("moved", kept, 110), group("old-epoch", whole, 50),
 		group("past-markers", kept, 200), running,
 	}, commits)
@@ -85,46 +85,46 @@ func TestOffsetsOnKagamiWin(t *testing.T) {
 			want: offsets{first: 20, second: 70}, share: true, named: true,
 		},
 	} {
-		group := func(in offsets) kraft.Group {
-			g := kraft.Group{Name: "g", Share: tc.share}
+		group := func(in offsets) targets.Group {
+			g := targets.Group{Name: "g", Share: tc.share}
 			for _, tp := range []messages.TopicPartition{first, second, other} {
 				if offset, ok := in[tp]; ok {
-					g.Offsets = append(g.Offsets, kraft.GroupOffset{TopicPartition: tp, Offset: offset})
+					g.Offsets = append(g.Offsets, targets.GroupOffset{TopicPartition: tp, Offset: offset})
 				}
 			}
 			return g
 		}
 		commits, named := ReturnGroups{
-			Local: []kraft.Group{group(tc.ours)}, Theirs: map[string]kraft.Group{"g": group(tc.theirs)},
+			Local: []targets.Group{group(tc.ours)}, Theirs: map[string]targets.Group{"g": group(tc.theirs)},
 		}.Merge(partitions)
-		require.Equal(t, []kraft.Group{group(tc.want)}, commits, tc.name)
+		require.Equal(t, []targets.Group{group(tc.want)}, commits, tc.name)
 		require.Equal(t, tc.named, len(named) > 0, tc.name)
 	}
 }
 
 func TestGroupThatBeganAfterARestorePointLosesItsOffsets(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
-	at := func(name string, offset int64) kraft.Group {
-		return kraft.Group{Name: name, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	at := func(name string, offset int64) targets.Group {
+		return targets.Group{Name: name, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: offset}}}
 	}
 	both := ReturnGroups{
-		Theirs:  map[string]kraft.Group{"late": at("late", 99), "unmirrored": at("unmirrored", 99)},
+		Theirs:  map[string]targets.Group{"late": at("late", 99), "unmirrored": at("unmirrored", 99)},
 		Rewound: map[string]bool{"t": true}, IsMirrored: func(group string) bool { return group == "late" },
 	}
 	p := messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 50}}
 	commits, named := both.Merge(map[messages.TopicPartition]messages.TargetPartition{tp: p})
-	require.Equal(t, []kraft.Group{at("late", messages.NoOffset), at("unmirrored", 50)}, commits)
+	require.Equal(t, []targets.Group{at("late", messages.NoOffset), at("unmirrored", 50)}, commits)
 	require.Equal(t, []string{"unmirrored"}, named)
 }
 
 func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
-	group := kraft.Group{Name: "g", Share: true, Offsets: []kraft.GroupOffset{{TopicPartition: tp, Offset: 95}}}
-	for end, want := range map[int64][]kraft.Group{100: nil, 120: {group}} {
+	group := targets.Group{Name: "g", Share: true, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: 95}}}
+	for end, want := range map[int64][]targets.Group{100: nil, 120: {group}} {
 		p := messages.TargetPartition{Divergence: messages.Divergence{
 			DivergedAt: 100, SaveFrom: 100, CopyFrom: 100, TargetEnd: end,
 		}}
-		commits, _ := ReturnGroups{Theirs: map[string]kraft.Group{"g": group}}.Merge(
+		commits, _ := ReturnGroups{Theirs: map[string]targets.Group{"g": group}}.Merge(
 			map[messages.TopicPartition]messages.TargetPartition{tp: p})
 		require.Equal(t, want, commits)
 	}

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/cut"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -84,7 +84,7 @@ func (part *partition) limit(log Log) int64 {
 }
 
 // Offsets describes a partition that the guest serves, and fails with [messages.ErrNotLeader] for any other.
-func (f *Feed) Offsets(view *kraft.Snapshot, tp messages.TopicPartition) (messages.GuestOffsets, error) {
+func (f *Feed) Offsets(view *targets.Snapshot, tp messages.TopicPartition) (messages.GuestOffsets, error) {
 	there := view.Partitions[tp]
 	log, known := f.logs.Of[tp]
 	part := f.partitions[partitionKey{there.TopicID, there.Partition}]
@@ -118,7 +118,7 @@ type Read struct {
 
 // Fetch notes how far a broker's log reaches, and decides the response. It fails with [messages.ErrNotLeader].
 func (f *Feed) Fetch(
-	req messages.FollowerFetch, view *kraft.Snapshot, target *metadata.Target, at time.Time,
+	req messages.FollowerFetch, view *targets.Snapshot, target *metadata.Target, at time.Time,
 ) (Response, error) {
 	tp := messages.TopicPartition{Topic: view.Names[req.TopicID], Partition: req.Partition}
 	there := view.Partitions[tp]

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 )
 
@@ -63,16 +63,16 @@ func (s *simulation) compare(c *HostComparison) {
 	}
 }
 
-func (s *simulation) localGroups(topics []string) []kraft.Group {
+func (s *simulation) localGroups(topics []string) []targets.Group {
 	if !slices.Contains(topics, input.Topic) || s.groupIsUnknown {
 		return nil
 	}
-	return []kraft.Group{{Name: group, Offsets: []kraft.GroupOffset{{TopicPartition: input, Offset: s.offset}}}}
+	return []targets.Group{{Name: group, Offsets: []targets.GroupOffset{{TopicPartition: input, Offset: s.offset}}}}
 }
 
-func (s *simulation) targetGroups() []kraft.Group {
-	offsets := []kraft.GroupOffset{{TopicPartition: input, Offset: s.kafka.offsets[input]}}
-	return []kraft.Group{{Name: group, Active: s.hasMembers, Offsets: offsets}}
+func (s *simulation) targetGroups() []targets.Group {
+	offsets := []targets.GroupOffset{{TopicPartition: input, Offset: s.kafka.offsets[input]}}
+	return []targets.Group{{Name: group, Active: s.hasMembers, Offsets: offsets}}
 }
 
 // store makes a change like the controller.
@@ -125,7 +125,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 	k := s.kafka
 	switch a := action.(type) {
 	case *StopGuest:
-		s.guest = Guest{Registration: kraft.Registration{BrokerID: guestID, Epoch: -1}}
+		s.guest = Guest{Registration: targets.Registration{BrokerID: guestID, Epoch: -1}}
 		k.unregister(guestID)
 	case *Place:
 		s.place(a)
@@ -188,7 +188,7 @@ func (s *simulation) executeOnKafka(action Action) error {
 // permitted fails the denied topic if it is among the items of an action, and returns the others.
 func permitted[T any](s *simulation, a Action, items map[string]T) map[string]T {
 	if _, included := items[s.deniedTopic]; included {
-		a.Result().Fail(s.deniedTopic, kraft.ErrTopicDenied)
+		a.Result().Fail(s.deniedTopic, targets.ErrTopicDenied)
 		items = maps.Clone(items)
 		delete(items, s.deniedTopic)
 	}
@@ -214,7 +214,7 @@ func (s *simulation) executeOnGroups(action Action) {
 	case *SurveyGroups:
 		a.Active = map[string]bool{group: s.hasMembers}
 		if offset, exists := k.offsets[input]; exists {
-			a.Offsets = map[string][]kraft.GroupOffset{group: {{TopicPartition: input, Offset: offset}}}
+			a.Offsets = map[string][]targets.GroupOffset{group: {{TopicPartition: input, Offset: offset}}}
 		}
 	case *Commit:
 		a.Errs = make([]error, len(a.Groups))
@@ -276,12 +276,12 @@ func (s *simulation) steer(a *Steer) {
 	}
 }
 
-func (s *simulation) follow(end kraft.LogEnd) error {
+func (s *simulation) follow(end targets.LogEnd) error {
 	switch p := s.kafka.partitions[end.TopicPartition]; {
 	case p.LeaderReplica() != end.Replica || !s.kafka.brokers[guestID].IsLiveAs(s.guest.Registration):
 		return errRejected
 	case s.kafka.log(end.Replica).end() != end.Offset:
-		return kraft.ErrLogEndMoved
+		return targets.ErrLogEndMoved
 	}
 	s.kafka.join(end.TopicPartition, guestID)
 	return nil

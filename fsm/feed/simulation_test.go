@@ -16,9 +16,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/persistence/metadata"
 	"kagami/test/sample"
 )
@@ -78,7 +78,7 @@ type simulation struct {
 	guest    Guest
 	decision Decision
 	pending  []pendingAction
-	view     *kraft.Snapshot
+	view     *targets.Snapshot
 	viewAt   time.Time
 
 	kafka               *kafkaModel
@@ -87,7 +87,7 @@ type simulation struct {
 	cutOff     bool
 	staleUntil time.Time
 	// slow has the replicas that do not fetch. Without a TopicID, it stands for all topics of that name.
-	slow        map[kraft.Replica]bool
+	slow        map[targets.Replica]bool
 	failureRate float64 // of actions
 
 	promoted     map[string]bool
@@ -121,7 +121,7 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 	s := &simulation{
 		t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: began, kafka: newKafkaModel(),
 		logs:        map[messages.TopicPartition]*localLog{},
-		offsetNeeds: map[int64]int64{}, progressNeeds: map[string]int64{}, slow: map[kraft.Replica]bool{},
+		offsetNeeds: map[int64]int64{}, progressNeeds: map[string]int64{}, slow: map[targets.Replica]bool{},
 		promoted: map[string]bool{},
 		stored:   newStoredTarget(), quarantined: map[string]bool{}, writtenAt: map[string]time.Time{},
 		copiedAt: map[string]time.Time{},
@@ -250,7 +250,7 @@ func (s *simulation) crash() {
 
 func (s *simulation) restart() {
 	s.feed = New()
-	s.guest = Guest{Registration: kraft.Registration{BrokerID: guestID, Epoch: -1}}
+	s.guest = Guest{Registration: targets.Registration{BrokerID: guestID, Epoch: -1}}
 	s.view = nil
 	s.viewAt = time.Time{}
 }
@@ -261,10 +261,10 @@ func (s *simulation) promote() bool {
 		return false
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.kafka.originals)) {
-		partitions := slices.DeleteFunc(s.kafka.sortedPartitions(), func(p kraft.Partition) bool {
+		partitions := slices.DeleteFunc(s.kafka.sortedPartitions(), func(p targets.Partition) bool {
 			return p.Topic != name
 		})
-		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, func(p kraft.Partition) bool {
+		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, func(p targets.Partition) bool {
 			return p.Leader < 0
 		}) {
 			continue
@@ -386,7 +386,7 @@ func (s *simulation) observe() {
 func (s *simulation) decide() {
 	in := Input{Now: s.now, Stored: s.stored, Topics: s.topics, View: s.view, ViewAt: s.viewAt, Guest: s.guest}
 	if s.view == nil {
-		in.View = &kraft.Snapshot{}
+		in.View = &targets.Snapshot{}
 		in.Unready = errUnreachable
 	}
 	s.decision = s.feed.Decide(in)
@@ -499,7 +499,7 @@ func (s *simulation) heartbeat() {
 	s.heartbeatAt = s.now
 }
 
-func (s *simulation) responds(r kraft.Replica) bool {
+func (s *simulation) responds(r targets.Replica) bool {
 	r.TopicID = messages.TopicID{}
 	return s.kafka.brokers[r.Broker].Live() && !s.slow[r]
 }
@@ -523,7 +523,7 @@ func (s *simulation) replicate() {
 	}
 }
 
-func (s *simulation) fetchFromGuest(p kraft.Partition, host int32) {
+func (s *simulation) fetchFromGuest(p targets.Partition, host int32) {
 	if s.feed == nil || s.cutOff || s.view == nil {
 		return
 	}
@@ -627,7 +627,7 @@ func (s *simulation) isSettled() bool {
 
 // isReportedStray reports whether a partition cannot be given back, because its hosts left the ISR first, and the
 // operator is told.
-func (s *simulation) isReportedStray(p kraft.Partition) bool {
+func (s *simulation) isReportedStray(p targets.Partition) bool {
 	_, reported := protection.Find(s.decision.Status.Findings, protection.KindTargetGuest)
 	return slices.Equal(p.ISR, []int32{guestID}) && p.LeaderEpoch > 0 && (reported || len(s.stored.Notes) > 0)
 }
@@ -671,7 +671,7 @@ func (s *simulation) faults() []func() {
 		func() { s.kafka.setFenced(anyHost(), true) },
 		func() { s.startHost(anyHost()) },
 		func() {
-			r := kraft.Replica{TopicPartition: anyPartition(), Broker: anyHost()}
+			r := targets.Replica{TopicPartition: anyPartition(), Broker: anyHost()}
 			s.slow[r] = !s.slow[r]
 		},
 		func() { s.truncate(anyPartition(), s.rand.IntN(8)) },
@@ -685,7 +685,7 @@ func (s *simulation) faults() []func() {
 			s.startHost(spareID)
 			replicas := [][]int32{{spareID, 1, 2}, {2, 1, 3}, {1, 2, 3, spareID}}[s.rand.IntN(3)]
 			if p := s.kafka.partitions[anyPartition()]; len(p.Adding)+len(p.Removing) == 0 {
-				_ = s.kafka.reassign(kraft.Assignment{TopicPartition: p.TopicPartition, Replicas: replicas})
+				_ = s.kafka.reassign(targets.Assignment{TopicPartition: p.TopicPartition, Replicas: replicas})
 			}
 		},
 		func() {

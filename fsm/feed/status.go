@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -190,7 +190,7 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 		row.CompleteAt = part.cycle.CompleteAt
 	}
 	if problem := cmp.Or(part.difference, part.problem); problem != nil {
-		row.Problem = kraft.Explain(problem)
+		row.Problem = oneLine(problem)
 	}
 }
 
@@ -250,8 +250,8 @@ func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 		return "", nil
 	}
 
-	problem = kraft.Explain(p.problems[topics[0]])
-	if errors.Is(p.problems[topics[0]], kraft.ErrTopicDenied) {
+	problem = oneLine(p.problems[topics[0]])
+	if errors.Is(p.problems[topics[0]], targets.ErrTopicDenied) {
 		problem = "the guest's user lacks permissions there; " +
 			"grant it CREATE, READ, ALTER and ALTER_CONFIGS on the topic"
 	}
@@ -353,3 +353,6 @@ func (p reporter) describeDifferences() (findings []protection.Finding) {
 	}
 	return findings
 }
+
+// oneLine returns the text of an error, which may join several, in one line.
+func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }

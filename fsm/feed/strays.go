@@ -8,22 +8,22 @@ import (
 	"fmt"
 	"slices"
 
-	"kagami/fetch/kraft"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
-func assignedTo(broker int32, view *kraft.Snapshot) (partitions []kraft.Partition) {
+func assignedTo(broker int32, view *targets.Snapshot) (partitions []targets.Partition) {
 	for _, there := range view.Partitions {
 		if slices.Contains(there.Replicas, broker) {
 			partitions = append(partitions, there)
 		}
 	}
-	slices.SortFunc(partitions, func(a, b kraft.Partition) int { return a.Compare(b.TopicPartition) })
+	slices.SortFunc(partitions, func(a, b targets.Partition) int { return a.Compare(b.TopicPartition) })
 	return partitions
 }
 
 // strays returns the partitions of other topics that have the guest among their replicas, in order.
-func (p *pass) strays() (strays []kraft.Partition) {
+func (p *pass) strays() (strays []targets.Partition) {
 	isStray := false
 	for i, there := range p.assigned {
 		if i == 0 || there.TopicID != p.assigned[i-1].TopicID {
@@ -49,14 +49,14 @@ func (p *pass) giveBackStrays(r *requests) {
 			}
 			hosts := addHosts(p.View, p.guestID, there, count)
 			if len(hosts) > 0 {
-				r.steer.Reassign = append(r.steer.Reassign, kraft.Assignment{
+				r.steer.Reassign = append(r.steer.Reassign, targets.Assignment{
 					TopicPartition: there.TopicPartition,
 					Replicas:       hosts,
 				})
 			}
 		case there.Leader != p.guestID || !p.live: // the stray's leader completes the reassignment
 		case there.LeaderEpoch == 0: // only the guest has led the stray, so it is empty and every host is in sync
-			change := kraft.ISRChange{Current: there}
+			change := targets.ISRChange{Current: there}
 			for _, id := range wanted {
 				if b := p.View.Brokers[id]; b.Live() {
 					change.Followers = append(change.Followers, b.Registration)
@@ -73,7 +73,7 @@ func (p *pass) giveBackStrays(r *requests) {
 	}
 }
 
-func describeStrays(strays []kraft.Partition, guest int32) string {
+func describeStrays(strays []targets.Partition, guest int32) string {
 	var names []string
 	for _, there := range strays {
 		names = append(names, there.TopicPartition.String())

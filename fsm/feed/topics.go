@@ -8,11 +8,11 @@ import (
 	"strconv"
 	"time"
 
-	"kagami/fetch/kraft"
 	"kagami/fsm/plan"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 // topicsAtOnce limits the topics that one request creates or deletes.
@@ -43,7 +43,7 @@ type topic struct {
 	LocalTopic
 	state  TopicState
 	stored messages.TargetTopic // what the metadata must store about the topic, or the zero value
-	there  kraft.Topic
+	there  targets.Topic
 	// adopted is nil unless the topic already existed on the target when the target was added.
 	adopted *messages.AdoptedTopic
 }
@@ -130,7 +130,7 @@ func (t topic) wasJustCreated() bool {
 	return isExpected && t.isLocked() && !isHeld
 }
 
-func hasWriteLock(t kraft.Topic) bool {
+func hasWriteLock(t targets.Topic) bool {
 	return messages.IsWriteLock(t.Configs[messages.LockSize])
 }
 
@@ -267,7 +267,7 @@ func (f *Feed) configs(t topic) map[string]string {
 func (f *Feed) dropUnsupported(o *Outcome) {
 	omitted := maps.Clone(f.unsupported)
 	for topic, err := range o.ByTopic {
-		if key := kraft.UnknownConfig(err); key != "" && !omitted[key] {
+		if key := targets.UnknownConfig(err); key != "" && !omitted[key] {
 			f.unsupported[key] = true
 			delete(o.ByTopic, topic)
 		}
@@ -328,7 +328,7 @@ func (p *pass) deleteTopics() {
 	f := p.Feed
 	p.start(laneDelete, a, func(now time.Time) {
 		for name, id := range a.IDs {
-			if errors.Is(a.ByTopic[name], kraft.ErrTopicDenied) {
+			if errors.Is(a.ByTopic[name], targets.ErrTopicDenied) {
 				f.deletionDeniedAt[id] = now
 				delete(a.ByTopic, name)
 			}

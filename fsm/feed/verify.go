@@ -10,9 +10,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/sources"
 )
 
 // The partitions are visited in turn, each at most once per verifyPeriod. One read per decision and verifyInterval
@@ -146,7 +146,7 @@ func CompareBatches(ours, theirs []byte, compacted bool) (next int64, _ error) {
 		switch {
 		case ourErr != nil || theirErr != nil:
 			return next, nil //nolint:nilerr // a sequence ends with an incomplete batch or with none
-		case bytes.Equal(ourBatch, theirBatch), compacted && fetch.SameBeforeCompaction(a, b):
+		case bytes.Equal(ourBatch, theirBatch), compacted && sources.SameBeforeCompaction(a, b):
 			next = a.LastOffset() + 1
 			ours = ourRest
 			theirs = theirRest

@@ -3,8 +3,8 @@ package source
 import (
 	"time"
 
-	"kagami/fetch"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -44,7 +44,7 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 				seen = ObservedPartition{
 					TopicPartition: tp,
 					Leader:         messages.NoNode,
-					RoundEnd:       fetch.RoundEnd{Offset: messages.NoOffset, Epoch: messages.NoEpoch},
+					RoundEnd:       sources.RoundEnd{Offset: messages.NoOffset, Epoch: messages.NoEpoch},
 				}
 			}
 			c := s.coverageOf(tp)

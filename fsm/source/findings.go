@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -18,7 +18,7 @@ type Checks struct {
 	clusterID string
 	listed    bool     // the plan had a listing
 	deleted   []string // the deleted topics, confirmed by a list of all source topics
-	recreated map[string]fetch.SourceTopic
+	recreated map[string]sources.Topic
 	denied    []string
 	unmatched []unmatched
 	// notStarted holds the listed topics that the plan failed to create. tooSmall holds the partition counts that the
@@ -34,7 +34,7 @@ type Outcome struct {
 	StartRefused, GrowRefused string
 	// Reversed says for each topic of [Local.MayBeReversed] whether the source mirrors it from this cluster.
 	Reversed map[string]bool
-	// Leftovers is the result of [fetch.Mirrors.Leftovers], or nil if the source was not asked or did not answer.
+	// Leftovers is the result of fetch.Mirrors.Leftovers, or nil if the source was not asked or did not answer.
 	Leftovers map[string]bool
 }
 
@@ -64,7 +64,7 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 		notStarted: map[string]bool{},
 		outcome:    outcome,
 	}
-	c.recreated = map[string]fetch.SourceTopic{}
+	c.recreated = map[string]sources.Topic{}
 	for _, f := range plan.Faults {
 		if f.Hold == messages.HoldTopicMissing {
 			c.deleted = append(c.deleted, f.Topic)
@@ -84,7 +84,7 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 		if _, listed := in.Listing.Topics[name]; listed || t.Err == nil {
 			c.notStarted[name] = true
 		}
-		if fetch.IsDenied(t.Err) {
+		if sources.IsDenied(t.Err) {
 			c.denied = append(c.denied, name)
 		}
 	}
@@ -108,7 +108,7 @@ func (l Local) isPending(listing *Listing, c *Checks) bool {
 }
 
 // isUnchecked reports whether only a further plan can tell what to report about a listed topic.
-func (l Local) isUnchecked(t fetch.SourceTopic, s standing, c *Checks) bool {
+func (l Local) isUnchecked(t sources.Topic, s standing, c *Checks) bool {
 	_, asked := c.outcome.Reversed[t.Name]
 	awaitsStart := s == startable && !c.notStarted[t.Name]
 	return awaitsStart || (s == conflicting && !asked && l.mayBeOwnCopy(t))

@@ -7,9 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"kagami/fetch"
 	"kagami/fsm/protection"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -25,11 +25,11 @@ func findingsOf(l Local, listing *Listing, c *Checks) (findings, bool) {
 }
 
 // check makes a plan from the listing and the source's other answers. None of its actions succeeds.
-func check(l Local, listing *Listing, byNameOnly map[string]fetch.SourceTopic, reversed bool) *Checks {
+func check(l Local, listing *Listing, byNameOnly map[string]sources.Topic, reversed bool) *Checks {
 	in := Described{Topics: byName(), All: listing.Topics, Listing: listing, Coordinator: true}
 	for _, name := range l.Names(listing) {
 		in.Topics[name] = unknownTopic(name)
-		for _, answers := range []map[string]fetch.SourceTopic{listing.Topics, byNameOnly} {
+		for _, answers := range []map[string]sources.Topic{listing.Topics, byNameOnly} {
 			if t, ok := answers[name]; ok {
 				in.Topics[name] = t
 			}
@@ -49,12 +49,12 @@ func TestFindingsFollowTheMetadataWithoutAnotherObservation(t *testing.T) {
 	}
 	same := byName(newSourceTopic("a", idA, 0))
 	other := byName(newSourceTopic("a", idB, 0))
-	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
+	denied := byName(sources.Topic{Name: "a", Err: kerr.TopicAuthorizationFailed})
 	only := func(kind protection.Kind) findings { return findings{kind: {"a"}} }
 	for _, tc := range []struct {
 		name           string
 		local          []imageTopic
-		listed, byName map[string]fetch.SourceTopic
+		listed, byName map[string]sources.Topic
 		reversed       bool
 		want           findings
 		// The operator then changes the local topics or excludes "a", which ends the risks.
@@ -141,7 +141,7 @@ func TestRiskOutlastsAChangeOfPermissionsUntilTheNextPlan(t *testing.T) {
 	l := localOf(t, "a", "")
 	hidden := &Listing{Topics: byName()}
 	visible := &Listing{Topics: byName(newSourceTopic("a", idA, 0))}
-	denied := byName(fetch.SourceTopic{Name: "a", Err: &fetch.CodeError{Code: kerr.TopicAuthorizationFailed.Code}})
+	denied := byName(sources.Topic{Name: "a", Err: kerr.TopicAuthorizationFailed})
 	got, _ := findingsOf(l, visible, check(l, hidden, denied, false))
 	require.Equal(t, findings{protection.KindDenied: {"a"}}, got)
 	got, _ = findingsOf(l, hidden, check(l, visible, nil, false))

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -88,7 +88,7 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 // isRecreated reports whether t is a new source topic with the name of one of the mirror's topics, and that name is
 // still expected to be mirrored. A topic that has failed over is not expected to be, because applications use it on
 // this cluster.
-func (l Local) isRecreated(t fetch.SourceTopic) bool {
+func (l Local) isRecreated(t sources.Topic) bool {
 	local := l.Image.Topic(t.Name)
 	isInMirror := local != nil && local.Mirror == l.Mirror
 	if !isInMirror || t.Err != nil || local.IsCopyOf(t.ID) {
@@ -101,14 +101,14 @@ func (l Local) isRecreated(t fetch.SourceTopic) bool {
 type Listing struct {
 	ClusterID string
 	At        time.Time
-	Topics    map[string]fetch.SourceTopic
+	Topics    map[string]sources.Topic
 	// New has the topics that the mirror has selected ever since they appeared on the source, and that it has not
 	// created yet. The window accounts for their records.
 	New map[string]bool
 }
 
 // newTopics returns [Listing.New] for the list that follows previous, which may be nil.
-func (l Local) newTopics(previous *Listing, topics map[string]fetch.SourceTopic) map[string]bool {
+func (l Local) newTopics(previous *Listing, topics map[string]sources.Topic) map[string]bool {
 	if previous == nil {
 		return nil
 	}
@@ -136,7 +136,7 @@ const (
 )
 
 // classify returns the standing of a source topic. All plans and findings use this one rule.
-func (l Local) classify(t fetch.SourceTopic) standing {
+func (l Local) classify(t sources.Topic) standing {
 	local := l.Image.Topic(t.Name)
 	switch {
 	case t.Internal || t.Err != nil || len(t.Partitions) == 0:
@@ -184,4 +184,4 @@ func (l Local) selected(listing *Listing) map[standing][]string {
 
 // mayBeOwnCopy reports whether a conflicting source topic may be a mirror of the local one, as after a
 // partial failback. Such a topic is protected in the other direction.
-func (l Local) mayBeOwnCopy(t fetch.SourceTopic) bool { return t.ID == l.Image.Topic(t.Name).ID }
+func (l Local) mayBeOwnCopy(t sources.Topic) bool { return t.ID == l.Image.Topic(t.Name).ID }

@@ -5,8 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/fetch"
 	"kagami/fsm/protection"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -18,12 +18,12 @@ func (l Local) sharesSource(mirror string) bool {
 
 // isCopyByOther reports whether the topic local is a copy of t that another mirror has made. The topic ID alone does
 // not prove that, because all clusters of a chain share it.
-func (l Local) isCopyByOther(local *metadata.Topic, t fetch.SourceTopic) bool {
+func (l Local) isCopyByOther(local *metadata.Topic, t sources.Topic) bool {
 	return l.sharesSource(local.Mirror) && local.IsCopyOf(t.ID)
 }
 
 // isCopyByReturn reports whether the mirror's return has created t from local, and is running or has finished.
-func (l Local) isCopyByReturn(local *metadata.Topic, t fetch.SourceTopic) bool {
+func (l Local) isCopyByReturn(local *metadata.Topic, t sources.Topic) bool {
 	back := l.Image.Return(l.Mirror)
 	return (back.Runs() || back.HasReturned(local)) && back.Topic(local).TargetID == t.ID
 }
@@ -44,7 +44,7 @@ func (l Local) takenNames(listing *Listing, topics []string) (found []protection
 }
 
 // takenName returns the finding about one topic whose name is in use here. The caller sets the finding's Topics.
-func (l Local) takenName(t fetch.SourceTopic) protection.Finding {
+func (l Local) takenName(t sources.Topic) protection.Finding {
 	local := l.Image.Topic(t.Name)
 	f := protection.Finding{Kind: protection.KindConflict, Risk: true}
 	var format string // takes the name of the other mirror

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -47,10 +47,10 @@ func (l Local) Lacks(name string) bool {
 // Described is what the source has said about the topics of [Local.Names].
 type Described struct {
 	ClusterID string
-	Topics    map[string]fetch.SourceTopic
+	Topics    map[string]sources.Topic
 	// All is a list of all source topics that was read after Topics, to confirm a deletion. If it is nil,
 	// no topic counts as deleted.
-	All map[string]fetch.SourceTopic
+	All map[string]sources.Topic
 	// Confirmed means that two of the source's brokers have described Topics, or that the source has only one broker.
 	// Without that confirmation, no copy is removed.
 	Confirmed bool
@@ -62,7 +62,7 @@ type Described struct {
 // LacksTopic reports whether the source did not know one of the mirror's topics, so that a plan needs d.All.
 func (l Local) LacksTopic(d Described) bool {
 	return slices.ContainsFunc(l.topics(), func(t *metadata.Topic) bool {
-		return fetch.IsUnknownTopic(d.Topics[t.Name].Err)
+		return d.Topics[t.Name].IsUnknown()
 	})
 }
 
@@ -70,7 +70,7 @@ func (l Local) LacksTopic(d Described) bool {
 // unknown, so the list of all source topics must lack it too.
 func (d Described) isDeleted(name string) bool {
 	_, listed := d.All[name]
-	return fetch.IsUnknownTopic(d.Topics[name].Err) && d.All != nil && !listed
+	return d.Topics[name].IsUnknown() && d.All != nil && !listed
 }
 
 // isGone reports whether the source has deleted the original of t, whether or not it has used the name again.

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 
-	"kagami/fetch"
 	"kagami/fsm"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
@@ -76,20 +76,20 @@ func localOf(t *testing.T, include, exclude string, topics ...imageTopic) Local 
 	return l
 }
 
-func newSourceTopic(name string, id messages.TopicID, epochs ...int32) fetch.SourceTopic {
-	s := fetch.SourceTopic{Name: name, ID: id}
+func newSourceTopic(name string, id messages.TopicID, epochs ...int32) sources.Topic {
+	s := sources.Topic{Name: name, ID: id}
 	for _, e := range epochs {
-		s.Partitions = append(s.Partitions, fetch.SourcePartition{Leader: fetch.Leader{ID: 1, Epoch: e}})
+		s.Partitions = append(s.Partitions, sources.Partition{Leader: sources.Leader{ID: 1, Epoch: e}})
 	}
 	return s
 }
 
-func unknownTopic(name string) fetch.SourceTopic {
-	return fetch.SourceTopic{Name: name, Err: &fetch.CodeError{Code: kerr.UnknownTopicOrPartition.Code}}
+func unknownTopic(name string) sources.Topic {
+	return sources.Topic{Name: name, Err: kerr.UnknownTopicOrPartition}
 }
 
-func byName(topics ...fetch.SourceTopic) map[string]fetch.SourceTopic {
-	m := map[string]fetch.SourceTopic{}
+func byName(topics ...sources.Topic) map[string]sources.Topic {
+	m := map[string]sources.Topic{}
 	for _, s := range topics {
 		m[s.Name] = s
 	}
@@ -101,8 +101,8 @@ func TestPlanReflectsSourceTopicChanges(t *testing.T) {
 	for _, tc := range []struct {
 		name             string
 		topics           []imageTopic
-		described        map[string]fetch.SourceTopic
-		listed           map[string]fetch.SourceTopic
+		described        map[string]sources.Topic
+		listed           map[string]sources.Topic
 		include, exclude string
 		notCoordinator   bool
 		want             Plan
@@ -156,7 +156,7 @@ func TestPlanReflectsSourceTopicChanges(t *testing.T) {
 			}},
 		{
 			name: "topic with an error is skipped", topics: []imageTopic{a},
-			described: byName(fetch.SourceTopic{Name: "a", Err: errors.New("x")}), listed: byName(),
+			described: byName(sources.Topic{Name: "a", Err: errors.New("x")}), listed: byName(),
 		},
 		{name: "periodic bump at the threshold", topics: []imageTopic{a},
 			described: byName(newSourceTopic("a", idA, 17, 18)), want: Plan{
@@ -194,7 +194,7 @@ func TestPlanReflectsSourceTopicChanges(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			l := localOf(t, tc.include, tc.exclude, tc.topics...)
-			in := Described{Topics: map[string]fetch.SourceTopic{}, All: tc.listed, Coordinator: !tc.notCoordinator}
+			in := Described{Topics: map[string]sources.Topic{}, All: tc.listed, Coordinator: !tc.notCoordinator}
 			if tc.listed != nil {
 				in.Listing = &Listing{Topics: tc.listed}
 			}

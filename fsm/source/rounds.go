@@ -1,12 +1,11 @@
 package source
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
-	"kagami/fetch"
 	"kagami/messages"
+	"kagami/messages/sources"
 )
 
 // Rounds is what a mirror's coordinator has observed of the source, and how much of it has been
@@ -19,13 +18,14 @@ type Rounds struct {
 	// last answered, or the first failure if it never did. Both are zero while the source answers.
 	Err              error
 	UnreachableSince time.Time
+	cause            messages.OutageCause // classifies Err, if that is set
 	// Unconfirmed means that only one of the source's brokers answered the newest round. Its
 	// metadata may be stale, so the round has no end offsets and covers nothing.
 	Unconfirmed bool
 	// Topics has all topics of the newest round: the source's whole list if the mirror has include
 	// patterns, and otherwise the mirror's topics. A mirrored topic that the list lacks has the error that
 	// the source returns for its name, if any. Topics is kept while the source is unreachable.
-	Topics map[string]fetch.SourceTopic
+	Topics map[string]sources.Topic
 	// Gone has the mirror's topics that the source has deleted, whether or not it has used their names again. A topic
 	// that is merely not listed may be hidden from the mirror's user. Like Topics, Gone is kept while the source is
 	// unreachable.
@@ -47,7 +47,7 @@ type Coverage struct {
 	// Replaced means that the log is being copied again, and has not caught up since (see [messages.Replacement]).
 	Replaced bool
 	// ISRShortfall is nil unless the source's ISR is below min.insync.replicas.
-	ISRShortfall *fetch.ISRShortfall
+	ISRShortfall *sources.ISRShortfall
 
 	// Appeared means that the source lacked the partition in an earlier round of this coordinator.
 	Appeared bool
@@ -71,24 +71,9 @@ func (r *Rounds) Outage(stored messages.SourceOutage) messages.SourceOutage {
 	case !stored.Down():
 		stored.Since = r.UnreachableSince.UnixMilli()
 	}
-	stored.Cause = causeOf(r.Err)
+	stored.Cause = r.cause
 	stored.Error = fmt.Sprintf("%.1000v", r.Err)
 	return stored
-}
-
-// causeOf classifies the error of a round. It returns OutageDown only if the error shows that nothing responds, because
-// that cause makes the status recommend a failover.
-func causeOf(err error) messages.OutageCause {
-	switch {
-	case errors.Is(err, fetch.ErrWrongCluster), errors.Is(err, fetch.ErrOtherCluster), errors.Is(err,
-		fetch.ErrMirrorLoop):
-		return messages.OutageReplaced
-	case fetch.IsLoginFailure(err):
-		return messages.OutageRefused
-	case fetch.IsSilence(err):
-		return messages.OutageDown
-	}
-	return messages.OutageUnreadable
 }
 
 // OutageToStore returns what must replace the stored outage, because the source was lost or regained, or the cause has
@@ -102,9 +87,9 @@ func (r *Rounds) OutageToStore(stored messages.SourceOutage, now time.Time) (out
 // ObservedPartition is what a round found about one source partition.
 type ObservedPartition struct {
 	messages.TopicPartition
-	fetch.RoundEnd
-	Leader       messages.NodeID     // on the source, or messages.NoNode
-	ISRShortfall *fetch.ISRShortfall `json:",omitempty"`
+	sources.RoundEnd
+	Leader       messages.NodeID       // on the source, or messages.NoNode
+	ISRShortfall *sources.ISRShortfall `json:",omitempty"`
 }
 
 // CoveredPartition is what a partition's leader reports about its copy.

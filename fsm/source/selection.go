@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"kagami/fetch"
 	"kagami/fsm/protection"
 	"kagami/internal/suggest"
 	"kagami/messages"
@@ -36,7 +35,7 @@ func (l Local) findUnmatched(in Described) (found []unmatched) {
 	for _, item := range l.selector.Include.Items() {
 		one, _ := messages.CompilePatterns([]string{item}) // compiled before
 		u := unmatched{pattern: item, name: strings.Join(one.Names(), "")}
-		if u.name != "" && (!l.isUnlisted(in.Listing, u.name) || !fetch.IsUnknownTopic(in.Topics[u.name].Err)) {
+		if u.name != "" && (!l.isUnlisted(in.Listing, u.name) || !in.Topics[u.name].IsUnknown()) {
 			continue
 		}
 		if existing == nil {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"kagami/fetch"
 	"kagami/messages"
+	"kagami/messages/sources"
 	"kagami/persistence/metadata"
 )
 
@@ -67,9 +67,9 @@ type Round struct {
 
 // Observation is the source's metadata, as one round has read it.
 type Observation struct {
-	fetch.Cluster
+	sources.Cluster
 	Listed    bool // Topics is the source's whole list
-	Confirmed bool // see [fetch.Source.Survey]
+	Confirmed bool // see fetch.Source.Survey
 }
 
 // Query returns the topics that a round asks about, or nil for all topics. A mirror without include patterns needs all
@@ -87,18 +87,19 @@ func (s *State) Query(l Local, r Round) []string {
 }
 
 // Fail ends a round that got no answer, and returns the interval until the next one.
-func (s *State) Fail(r Round, err error) time.Duration {
+func (s *State) Fail(r Round, err error, cause messages.OutageCause) time.Duration {
 	s.since = cmp.Or(s.since, r.Began)
 	if s.Err == nil {
 		s.UnreachableSince = cmp.Or(s.Newest, r.Began)
 	}
 	s.Err = err
+	s.cause = cause
 	return min(max(min(intervalMin, r.Refresh), r.Began.Sub(s.UnreachableSince)/10), outageIntervalMax)
 }
 
 // Observe takes the source's metadata, and returns the topics whose end offsets and ISRs the round must
 // read. act means that a [Plan] should be made and carried out now. checks may be nil.
-func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read []fetch.SourceTopic, act bool) {
+func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read []sources.Topic, act bool) {
 	topics := o.Topics
 	switch {
 	case !l.discovers:
@@ -108,7 +109,7 @@ func (s *State) Observe(l Local, r Round, o Observation, checks *Checks) (read [
 	}
 	if o.Listed && !l.includes { // the other topics are only reported, so they must not stretch the interval
 		topics = maps.Clone(topics)
-		maps.DeleteFunc(topics, func(name string, _ fetch.SourceTopic) bool {
+		maps.DeleteFunc(topics, func(name string, _ sources.Topic) bool {
 			local := l.Image.Topic(name)
 			return local == nil || local.Mirror != l.Mirror
 		})
@@ -152,12 +153,12 @@ func (s *State) Interval(r Round, delay time.Duration) time.Duration {
 }
 
 // findGone returns [Rounds.Gone].
-func (l Local) findGone(topics map[string]fetch.SourceTopic) map[string]bool {
+func (l Local) findGone(topics map[string]sources.Topic) map[string]bool {
 	gone := map[string]bool{}
 	for _, local := range l.topics() {
 		t, ok := topics[local.Name]
 		isRecreated := t.Err == nil && !local.IsCopyOf(t.ID)
-		if ok && (fetch.IsUnknownTopic(t.Err) || isRecreated) {
+		if ok && (t.IsUnknown() || isRecreated) {
 			gone[local.Name] = true
 		}
 	}
@@ -179,7 +180,7 @@ func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool
 }
 
 // findAppeared notes the partitions that topics has and the previous round lacked.
-func (s *State) findAppeared(topics map[string]fetch.SourceTopic, listedAll bool) {
+func (s *State) findAppeared(topics map[string]sources.Topic, listedAll bool) {
 	s.appeared = map[messages.TopicPartition]time.Time{}
 	for name, t := range topics {
 		before, known := s.Topics[name]
@@ -223,7 +224,7 @@ func (s *State) findMissing(l Local, checks *Checks) (due bool) {
 // seen before is returned without a leader. If that lasts for restoredAfter, the source counts as restored, and the
 // lower epoch is accepted. The partition then covers rounds again only after a fetcher has also accepted the epoch and
 // compared the logs.
-func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fetch.SourceTopic) {
+func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []sources.Topic) {
 	epochs := make(map[messages.TopicPartition]highestEpoch, len(s.epochs))
 	for _, local := range l.topics() {
 		t, ok := s.Topics[local.Name]
@@ -239,7 +240,7 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 			}
 			isEpochLower := known && highest.id == t.ID && p.Leader.Epoch < highest.epoch
 			if isEpochLower && s.Newest.Sub(highest.lowerSince) < restoredAfter {
-				t.Partitions[i].Leader = fetch.Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}
+				t.Partitions[i].Leader = sources.Leader{ID: messages.NoNode, Epoch: messages.NoEpoch}
 			} else {
 				highest = highestEpoch{id: t.ID, epoch: p.Leader.Epoch}
 			}
@@ -254,8 +255,8 @@ func (s *State) currentTopics(l Local, restoredAfter time.Duration) (topics []fe
 // Record ends a round with what it found about the topics that [State.Observe] returned. ends is nil
 // unless the round is confirmed.
 func (s *State) Record(
-	image *metadata.Image, topics []fetch.SourceTopic, ends map[string][]int64,
-	shortfalls map[messages.TopicPartition]fetch.ISRShortfall,
+	image *metadata.Image, topics []sources.Topic, ends map[string][]int64,
+	shortfalls map[messages.TopicPartition]sources.ISRShortfall,
 ) {
 	// If the source has a selected topic or partition that does not exist here yet, the copy is complete only up to the
 	// last round before it appeared.
@@ -273,7 +274,7 @@ func (s *State) Record(
 		}
 		for i, p := range t.Partitions {
 			tp := messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
-			seen := ObservedPartition{TopicPartition: tp, Leader: p.Leader.ID, RoundEnd: fetch.RoundEnd{
+			seen := ObservedPartition{TopicPartition: tp, Leader: p.Leader.ID, RoundEnd: sources.RoundEnd{
 				Round: s.Newest.UnixMilli(), ValidAt: max(0, validAt.UnixMilli()), Offset: messages.NoOffset,
 				Epoch: p.Leader.Epoch,
 			}}

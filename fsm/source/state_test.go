@@ -6,8 +6,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"kagami/fetch"
 	"kagami/messages"
+	"kagami/messages/sources"
 )
 
 func roundAt(second int64) Round {
@@ -29,8 +29,8 @@ func observe(t *testing.T, s *State, second int64, epochs map[string][]int32) {
 	s.Record(l.Image, read, nil, nil)
 }
 
-func listed(topics map[string]fetch.SourceTopic) Observation {
-	return Observation{Cluster: fetch.Cluster{Topics: topics}, Listed: true, Confirmed: true}
+func listed(topics map[string]sources.Topic) Observation {
+	return Observation{Cluster: sources.Cluster{Topics: topics}, Listed: true, Confirmed: true}
 }
 
 func TestRoundVouchesForNothingThatIsMissingHere(t *testing.T) {
@@ -83,7 +83,7 @@ func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 	for _, step := range []struct {
 		name   string
 		second int64
-		source map[string]fetch.SourceTopic // nil if the round fails
+		source map[string]sources.Topic // nil if the round fails
 		checks *Checks
 		want   bool
 	}{
@@ -119,7 +119,7 @@ func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 		},
 	} {
 		if step.source == nil {
-			s.Fail(roundAt(step.second), messages.ErrTimedOut)
+			s.Fail(roundAt(step.second), messages.ErrTimedOut, messages.OutageDown)
 			require.NotNil(t, s.Listing, "a failover reports from the last listing")
 			continue
 		}

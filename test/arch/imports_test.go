@@ -22,8 +22,8 @@ var mayImport = map[string]string{
 	"fsm":         "",
 	"fsm/catchup": "cluster/journal",
 	"fsm/rewind":  "fsm/cut",
-	"fsm/source":  "fetch persistence/metadata",
-	"fsm/feed":    "fetch fsm persistence/metadata",
+	"fsm/source":  "persistence/metadata",
+	"fsm/feed":    "fsm persistence/metadata",
 	"admin":       "actors/cleaner actors/txn broker fetch persistence",
 	"client":      "",
 	"fetch":       "fetch/auth",
@@ -150,6 +150,25 @@ func TestImportDirection(t *testing.T) {
 				t.Errorf("%s may not import %s", from, to)
 			case restricted && !within(from, users):
 				t.Errorf("%s imports %s, which only [%s] may use", from, imp, users)
+			}
+		}
+	}
+}
+
+// networkClients lists the packages that open connections. It leaves out the standard library, because net also
+// parses addresses, and the logger of persistence/metadata imports net/http.
+const networkClients = "kagami/fetch kagami/client kagami/cluster/bus kagami/cluster/peer kagami/internal/network " +
+	"github.com/twmb/franz-go/pkg/kgo github.com/nats-io"
+
+func TestStateMachinesDependOnNoNetworkClient(t *testing.T) {
+	for _, p := range packages(t) {
+		if !within(p.path(), "fsm") {
+			continue
+		}
+		for _, dependency := range p.Deps {
+			if within(dependency, networkClients) {
+				t.Errorf("%s depends on the network client %s; move the types that it needs to messages",
+					p.path(), dependency)
 			}
 		}
 	}

@@ -24,6 +24,7 @@ type listed struct {
 	Doc        string
 	Name       string
 	Imports    []string
+	Deps       []string // direct and indirect imports
 	GoFiles    []string
 }
 
@@ -32,7 +33,7 @@ const module = "kagami/"
 func (l listed) path() string { return strings.TrimPrefix(l.ImportPath, module) }
 
 var listPackages = sync.OnceValues(func() ([]byte, error) {
-	return exec.Command("go", "list", "-json=ImportPath,Dir,Doc,Name,Imports,GoFiles", "kagami/...").Output()
+	return exec.Command("go", "list", "-json=ImportPath,Dir,Doc,Name,Imports,Deps,GoFiles", "kagami/...").Output()
 })
 
 func packages(t *testing.T) (all []listed) {

@@ -17,6 +17,7 @@ import (
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/messages/targets"
 )
 
 const (
@@ -131,7 +132,7 @@ func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) (
 func (p *promotion) retry(ctx context.Context, read func() error) error {
 	for deadline := p.Clock.Now().Add(guestPatience); ; {
 		err := read()
-		if err == nil || errors.Is(err, kraft.ErrGroupDenied) || kraft.IsClusterDenied(err) ||
+		if err == nil || errors.Is(err, targets.ErrGroupDenied) || kraft.IsClusterDenied(err) ||
 			p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
 			return err
 		}

@@ -1,4 +1,4 @@
-package kraft
+package targets
 
 // Kafka refuses an assignment that names an unregistered or a cordoned broker, even if that broker has the replica
 // already. See validateManualPartitionAssignment in its ReplicationControlManager.
