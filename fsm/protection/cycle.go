@@ -274,6 +274,9 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 	if a.needsLogin(step.Command, topics) {
 		out.Purpose += "; FILE has the address and the login for the guest there (docs/how-to/production.md)"
 	}
+	if strings.Contains(out.Command, "--topics "+patternsPlaceholder) {
+		out.Purpose += "; " + patternsPlaceholder + " must match only these topics, which are too many to name"
+	}
 	if step.Command == cycle.Promote {
 		out.Purpose += "; use --target-config if it needs a login"
 	}
@@ -308,8 +311,10 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 		return here(string(c), optional...)
 	case cycle.Quarantine:
 		return here("retire", append([]string{"--quarantine"}, required...)...)
-	case cycle.Retire, cycle.Start, cycle.ForceStart:
+	case cycle.Retire:
 		return here(string(c), required...)
+	case cycle.Start, cycle.ForceStart:
+		return here(string(c), nameStarted(topics)...)
 	case cycle.Replace:
 		return here("target add", "--replace", messages.FormatList(topics))
 	case cycle.Remove:
@@ -319,8 +324,8 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 	case cycle.Wait:
 		return here("status", append(optional, "--wait", "24h")...)
 	case cycle.FailBack:
-		if back := a.Report.FailbackMirror; back != "" { // a pattern could select further topics of this cluster
-			return a.onSource("mirror start", append([]string{"--mirror", back}, nameTopics(topics)...))
+		if back := a.Report.FailbackMirror; back != "" {
+			return a.onSource("mirror start", append([]string{"--mirror", back}, nameStarted(topics)...))
 		}
 		return a.onSource("mirror create", []string{"--mirror", "back", "--source", a.conn.Bootstrap},
 			"--mirror-config", "HERE.properties")
@@ -361,6 +366,18 @@ func nameTopics(topics []string) []string {
 		patterns = append(patterns, regexp.QuoteMeta(topic))
 	}
 	return []string{"--topics", messages.FormatList(patterns)}
+}
+
+const patternsPlaceholder = "PATTERNS"
+
+// nameStarted returns the arguments that select the topics for a start. Its patterns apply to the whole source, and the
+// mirror keeps them, so one that stands for all of the mirror's topics elsewhere would add others here.
+func nameStarted(topics []string) []string {
+	args := nameTopics(topics)
+	if messages.CheckPatternsSize(messages.ParseList(args[1])) != nil {
+		args[1] = patternsPlaceholder
+	}
+	return args
 }
 
 // onSource returns a command that runs against the source. If this cluster needs a login, the source is assumed to

@@ -1,6 +1,7 @@
 package protection
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -119,11 +120,15 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		},
 		"false alarm with writes on the target": {
 			Report{Cycle: only(cycle.OnTarget, 0), Findings: inUse},
-			`\| reverse \| mirror start --force`,
+			`\| reverse \| mirror start --force --topics x$`,
 		},
 		"false alarm with writes here": {
 			Report{Cycle: only(cycle.OnKagami, 0), Findings: inUse},
-			`\| reverse \| mirror start --force`,
+			`\| reverse \| mirror start --force --topics x$`,
+		},
+		"end of a failback": {
+			Report{Cycle: only(cycle.FailedBack, 0)},
+			`\| mirror start --topics x \|`,
 		},
 		"partial undo": {
 			Report{Cycle: beside(cycle.OnTarget, 0), Findings: inUse},
@@ -199,4 +204,12 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 	} {
 		require.Regexp(t, row.want, advise(row.report), name)
 	}
+}
+
+func TestStartOfTooManyTopicsToNameAsksForPatterns(t *testing.T) {
+	positions := cycle.Positions{}
+	for i := range 200 {
+		positions[fmt.Sprintf("%0200d", i)] = cycle.Position{State: cycle.FailedBack}
+	}
+	require.Contains(t, advise(Report{Cycle: positions}), "| mirror start --topics PATTERNS |")
 }
