@@ -355,6 +355,9 @@ func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, er
 func (s *Service) replaceSettings(
 	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {
+	if err := checkReplaceable(t, s.node.Store.Image().TopicsOfMirror(t.Mirror), req.Replace); err != nil {
+		return none, err
+	}
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
 	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
 		change.Return = &messages.ReturnChange{Decisions: req.Decisions}

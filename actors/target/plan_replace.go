@@ -5,6 +5,7 @@ package target
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"kagami/actors/guest"
@@ -128,6 +129,24 @@ func findBlocked(image *metadata.Image, req messages.TargetRequest) []*metadata.
 	})
 }
 
+// checkReplaceable fails if the fed target t cannot store the consent for one of the names, because it is not to get
+// such a topic. After a reversal, that lasts until the mirror has discovered the topic.
+func checkReplaceable(t *metadata.Target, topics []*metadata.Topic, names []string) error {
+	isWanted := map[string]bool{}
+	for _, topic := range topics {
+		isWanted[topic.Name] = topic.IsMirrored() || t.Moves(topic)
+	}
+	unknown := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		return isWanted[name] || !t.Replaced[name].IsZero()
+	})
+	if len(unknown) == 0 || t.Return != nil {
+		return nil
+	}
+	return fmt.Errorf("%w: nothing was changed, because --replace names what the mirror is not copying: %s; "+
+		"for a new topic, repeat the command once kagami status reports that its name is taken on the target",
+		messages.ErrInvalidRequest, messages.ShortList(unknown))
+}
+
 // replaceBlocked plans the replacement of topics on the fed target t, and stores it if the request and the plan allow
 // that.
 func (s *Service) replaceBlocked(
@@ -135,7 +154,11 @@ func (s *Service) replaceBlocked(
 ) (none messages.TargetReport, _ error) {
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
 	survey.Fed = &t.Target
-	topics := findBlocked(s.node.Store.Image(), req)
+	image := s.node.Store.Image()
+	if err := checkReplaceable(t, image.TopicsOfMirror(t.Mirror), req.Replace); err != nil {
+		return none, err
+	}
+	topics := findBlocked(image, req)
 	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
 	p, err := s.newPlanner(ctx, req, survey)
 	if err != nil {

@@ -27,3 +27,16 @@ func TestRepeatedReplacementSparesTheNewTopic(t *testing.T) {
 		require.False(t, belongsToFeed(fed, local, old), "an interrupted command has locked it")
 	}
 }
+
+func TestConsentThatCannotBeStoredIsRefused(t *testing.T) {
+	fed := &metadata.Target{Target: messages.Target{ID: "1", Phase: messages.TargetFeeding}}
+	fed.Replaced = map[string]messages.TopicID{"agreed": messages.NewTopicID()}
+	topics := []*metadata.Topic{
+		{Name: "copied", Mirror: "m", Desired: messages.DesiredActive},
+		{Name: "stopped", Mirror: "m", Desired: messages.DesiredStopped},
+	}
+	require.NoError(t, checkReplaceable(fed, topics, []string{"copied", "agreed"}))
+	err := checkReplaceable(fed, topics, []string{"copied", "stopped", "undiscovered"})
+	require.ErrorIs(t, err, messages.ErrInvalidRequest)
+	require.ErrorContains(t, err, ": stopped, undiscovered;")
+}

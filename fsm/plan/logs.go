@@ -54,8 +54,8 @@ func (j *judge) logs() {
 		switch {
 		case t.Replace:
 			j.addf(KindReplaced,
-				"topic %s is deleted on the target with its configs and group offsets, after up to %s "+
-					"moved to the quarantine", t.Name, plural.Phrase(t.Log.Own, "record has", "records have"))
+				"topic %s is deleted on the target with its configs and group offsets, after what Kagami lacks of it "+
+					"has moved to the quarantine (up to %s)", t.Name, plural.Count(t.Log.Own, "record"))
 		case j.IsUnrelated(t) && j.Operation == Return:
 			j.addf(KindUnrelated,
 				"topic %s on the target is unrelated to the one here: it has another ID and no batch "+
