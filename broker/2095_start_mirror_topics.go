@@ -59,10 +59,14 @@ func (s *Server) startTopics(
 	img := s.image()
 	var wanted []messages.MirrorTopic
 	var requested []int
+	refused := 0
 	for i, t := range topics {
 		if have := img.Topic(t.Name); have != nil &&
 			(have.Desired == messages.DesiredActive || have.Desired == messages.DesiredPaused) {
 			items[i].Err = fmt.Errorf("%w: the topic is in mirror %s", messages.ErrTopicInMirror, have.Mirror)
+			if isRepeat := have.Mirror == req.MirrorName && have.Desired == messages.DesiredActive; !isRepeat {
+				refused++
+			}
 			continue
 		}
 		wanted = append(wanted, t)
@@ -78,7 +82,7 @@ func (s *Server) startTopics(
 	}
 	cmd := messages.StartMirrorTopics{
 		Mirror: req.MirrorName, Include: req.IncludePatterns, Exclude: req.ExcludePatterns,
-		Force: req.Force, Principal: r.requester.Principal, LastEpochs: map[string]messages.Epochs{},
+		Force: req.Force, Principal: r.requester.Principal, LastEpochs: map[string]messages.Epochs{}, Refused: refused,
 	}
 	var sent []int
 	for n, i := range requested {

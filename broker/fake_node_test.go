@@ -32,6 +32,8 @@ import (
 type fakeNode struct {
 	findings []protection.Finding // of every mirror; nil if the node coordinates none
 
+	targets fakeTargets
+
 	stoppingPolls atomic.Int64 // how many more calls of IsStopping return true
 
 	t    testing.TB
@@ -99,7 +101,7 @@ func newFakeNode(tb testing.TB, opts ...nodeOption) *fakeNode {
 		log = w.log
 	}
 	srv, err := New(cfg, Deps{
-		Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: fakeTargets{}, Rewinds: fakeRewinds{},
+		Partitions: w, Images: w, Controller: w, Mirrors: w, Planner: w, Targets: w.targets, Rewinds: fakeRewinds{},
 		History: w, Quarantine: fakeQuarantine{}, Bus: w, Groups: w.groups, Shares: fakeShares{w},
 		Transactions: w.txns, Authorizer: w,
 	}, w.clk, log)

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"fmt"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -77,7 +78,10 @@ func TestStartMirrorTopicsReportsErrorsPerTopic(t *testing.T) {
 	cmd := w.lastCommand().(messages.StartMirrorTopics)
 	require.Equal(t, []string{"fresh.*"}, cmd.Include)
 	require.Len(t, cmd.Topics, 2)
+	require.Equal(t, 4, cmd.Refused)
 	require.Equal(t, messages.DesiredActive, w.Image().Topic("fresh").Desired)
+	c.call(startRequest("m", "fresh", "next"))
+	require.Zero(t, w.lastCommand().(messages.StartMirrorTopics).Refused, "a running topic is no refusal for the audit")
 
 	require.Equal(t, int16(2137), c.call(startRequest("nope", "x")).(*wire.StartMirrorTopicsResponse).ErrorCode)
 	require.Equal(t, int16(42), c.call(startRequest("m", "x", "x")).(*wire.StartMirrorTopicsResponse).ErrorCode)
@@ -129,6 +133,29 @@ func TestStopPauseAndResumeSetDesiredState(t *testing.T) {
 		require.Equal(t, row.want, w.Image().Topic("t").Desired)
 	}
 	require.Equal(t, []string{".*"}, w.lastCommand().(messages.StopMirrorTopics).Patterns)
+}
+
+func TestStopProbesForAPromotionFirst(t *testing.T) {
+	for name, row := range map[string]struct{ toKagami, isDenied, wantProbe bool }{
+		"failover":    {wantProbe: true},
+		"--to kagami": {toKagami: true},
+		"denied":      {isDenied: true},
+	} {
+		var probedInTime atomic.Bool
+		w := newFakeNode(t, func(w *fakeNode, _ *Config) {
+			w.deny = func(messages.Requester, Operation, Resource) bool { return row.isDenied }
+			w.targets.beforeStop = func(mirror string) {
+				probedInTime.Store(mirror == "m" && w.Image().Topic("t").IsMirrored())
+			}
+		})
+		w.createMirror("m", nil)
+		w.createTopic("t", 1, map[string]string{"mirror.name": "m"})
+		w.dial().call(&wire.StopMirrorTopicsRequest{
+			MirrorName: "m", ToKagami: row.toKagami, Topics: []wire.StopMirrorTopicsRequestTopicData{{TopicName: "t"}},
+		})
+		require.Equal(t, row.wantProbe, probedInTime.Load(), name)
+		require.Equal(t, row.isDenied, w.Image().Topic("t").IsMirrored(), name)
+	}
 }
 
 func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {

@@ -143,9 +143,13 @@ func TestDamagedQuarantineEntryNeedsDescribeOnTheNamedTopicOrTheCluster(t *testi
 }
 
 // fakeTargets returns a report that echoes the request.
-type fakeTargets struct{}
+type fakeTargets struct{ beforeStop func(mirror string) }
 
-func (fakeTargets) BeforeStop(context.Context, string) {}
+func (f fakeTargets) BeforeStop(_ context.Context, mirror string) {
+	if f.beforeStop != nil {
+		f.beforeStop(mirror)
+	}
+}
 
 func (fakeTargets) Handle(
 	_ context.Context, who messages.Requester, req messages.TargetRequest,
