@@ -207,9 +207,19 @@ func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	chosen := map[bool]string{latest: " (chosen)"}
 	printf(w, "Topics with transactions can continue from two states:\n")
 	printf(w, "  without --latest: The consistent point. It rolls back %s.%s %s%s\n",
-		protection.CountRolledBack(m.RollsBack()), pointLoss, outcome, chosen[false])
+		describeRollback(m), pointLoss, outcome, chosen[false])
 	printf(w, "  with --latest:    All copied records.%s Transactions can be incomplete.%s\n\n",
 		copiedLoss, chosen[true])
+}
+
+// describeRollback says how many records a failover rolls back. The count trails the copy, and its next update can wait
+// for a source that has just failed, so it is final only once the outage is known.
+func describeRollback(m client.MirrorStatus) string {
+	count := protection.CountRolledBack(m.RollsBack())
+	if _, isDown := protection.Find(m.Findings, protection.KindSourceDown); isDown {
+		return count
+	}
+	return count + " at the last count, and possibly some that have arrived since"
 }
 
 func switchoverCommand() *cobra.Command {
