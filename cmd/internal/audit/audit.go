@@ -145,7 +145,7 @@ func (s *source) notes() []string {
 
 func (o Options) openHistory(ctx context.Context) (*source, func(), error) {
 	if o.Data == "" {
-		return openCluster(ctx, o.Bootstrap, o.CommandConfig, o.Mirror)
+		return o.openCluster(ctx)
 	}
 	h, err := openDataDir(ctx, o.Data, o.Mirror)
 	return h, func() {}, err

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"iter"
+	"net"
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -15,6 +18,7 @@ import (
 	"kagami/admin/history"
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
+	"kagami/internal/clock"
 	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
@@ -89,13 +93,13 @@ func (l *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] 
 
 // openCluster connects to a cluster and opens the mirror's history. The caller must call the
 // returned function to disconnect.
-func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (h *source, closeFn func(), err error) {
-	cl, err := kafkacli.Connect(ctx, bootstrap, commandConfig)
+func (o Options) openCluster(ctx context.Context) (h *source, closeFn func(), err error) {
+	cl, err := kafkacli.Connect(ctx, o.Bootstrap, o.CommandConfig)
 	if err != nil {
 		return nil, nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout,
-		fmt.Errorf("no response from %s within %s", bootstrap, connectTimeout))
+		fmt.Errorf("no response from %s within %s", o.Bootstrap, connectTimeout))
 	defer cancel()
 	known, err := mirrorNames(ctx, cl)
 	if err != nil {
@@ -105,19 +109,19 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		}
 		return nil, nil, err
 	}
-	h = &source{History: history.New(mirror)}
+	h = &source{History: history.New(o.Mirror)}
 	h.reopenMetadata = func(ctx context.Context) error {
-		states, err := kafkacli.OpenStateLog(ctx, cl, mirror)
+		states, err := kafkacli.OpenStateLog(ctx, cl, o.Mirror)
 		if err != nil {
 			return err
 		}
 		return openMetadataLog(ctx, states.Leader(), h)
 	}
-	switch err = h.reopenMetadata(ctx); {
+	switch err = retryDuringElection(ctx, o.Clock, h.reopenMetadata); {
 	case err == nil:
 		// The readers look up the end of the log again, which must be later than the snapshot.
-		h.AddStateLog(func() history.Batches { return (&liveStateLog{client: cl, mirror: mirror}).batches })
-	case errors.Is(err, kerr.UnknownTopicOrPartition) && !slices.Contains(known, mirror):
+		h.AddStateLog(func() history.Batches { return (&liveStateLog{client: cl, mirror: o.Mirror}).batches })
+	case errors.Is(err, kerr.UnknownTopicOrPartition) && !slices.Contains(known, o.Mirror):
 		err = openMetadataLog(ctx, cl, h)
 	}
 	if err != nil {
@@ -125,6 +129,20 @@ func openCluster(ctx context.Context, bootstrap, commandConfig, mirror string) (
 		return nil, nil, err
 	}
 	return h, cl.Close, nil
+}
+
+// retryDuringElection repeats a read that has failed for lack of a leader, until ctx ends. It returns the last error.
+func retryDuringElection(ctx context.Context, clk clock.Clock, read func(context.Context) error) error {
+	for {
+		err := read(ctx)
+		_, lacksNode := errors.AsType[*kadm.ShardErrors](err)
+		_, isBroken := errors.AsType[*net.OpError](err)
+		isUnreachable := lacksNode || isBroken || errors.Is(err, io.EOF)
+		isMoving := kerr.IsRetriable(err) && !errors.Is(err, kerr.UnknownTopicOrPartition)
+		if (!isUnreachable && !isMoving) || clk.Sleep(ctx, retryInterval) != nil {
+			return err
+		}
+	}
 }
 
 func mirrorNames(ctx context.Context, cl *kgo.Client) ([]string, error) {
