@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
 	"iter"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 )
 
 var (
@@ -40,7 +42,8 @@ func (f *fixture) incidents(states ...[]byte) []history.Incident {
 	h := history.New("m")
 	h.AddMetadataLog(f.img, nil)
 	read := func(yield func([]byte, error) bool) {
-		for _, b := range states {
+		for offset, b := range states {
+			binary.BigEndian.PutUint64(b, uint64(offset))
 			if !yield(b, nil) {
 				return
 			}
@@ -54,9 +57,13 @@ func (f *fixture) incidents(states ...[]byte) []history.Incident {
 
 // stoppedA returns the record with which partition a-0 becomes STOPPED.
 func stoppedA(millis int64) []byte {
+	return stateBatch(millis, messages.TopicPartition{Topic: "a"}, messages.StateStopped)
+}
+
+func stateBatch(millis int64, tp messages.TopicPartition, state messages.State) []byte {
 	key := wire.MirrorPartitionStateKey{MirrorName: "m"}
 	value := wire.MirrorPartitionStateValue{
-		TopicName: "a", State: int8(messages.StateStopped), PreviousState: int8(messages.StateStopping),
+		TopicName: tp.Topic, Partition: tp.Partition, State: int8(state), PreviousState: int8(messages.StateUnknown),
 	}
 	return batch.Single(millis, key.AppendTo(nil), value.AppendTo(nil))
 }
@@ -88,6 +95,31 @@ func TestAuditFilesTheHandoverUnderItsFailover(t *testing.T) {
 	require.Equal(t, []string{"target add: done", "failover: done", "target remove: done"}, outcomes(got))
 	require.Contains(t, got[1].String(), "destination: c:9092 (cluster C)")
 	require.Contains(t, got[1].String(), "a: RELEASED on the target")
+	require.Contains(t, got[2].String(), "c:9092 (cluster C)")
+}
+
+func TestAuditNamesThePromotedCluster(t *testing.T) {
+	f := withTarget(t)
+	f.runAs(theFeed, f.stageOfA(messages.TargetPromoted))
+	require.Regexp(t, `a: PROMOTED on the target .*\(cluster c\)`, f.incidents()[0].String())
+}
+
+func TestAuditLeavesOutTheBookkeepingOfASwitchover(t *testing.T) {
+	f := withTarget(t)
+	f.runAs(operator, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, Switchover: true})
+	f.runAs(operator, messages.StopMirrorTopics{
+		Mirror: "m", Topics: mirrorTopics(0, "a", "b"), Switchover: true, Retire: true,
+	})
+	require.NotRegexp(t, "retired|exclude", fmt.Sprint(f.incidents()))
+}
+
+func TestAuditCountsTheRefusalsOfTheNodeAndTheController(t *testing.T) {
+	f := newFixture(t)
+	f.createMirror("m")
+	f.runAs(operator, messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a", "no name"), Refused: 2})
+	got := f.incidents(stateBatch(f.env.nowMillis, messages.TopicPartition{Topic: "a"}, messages.StateMirroring))
+	require.Equal(t, "start: partly refused", outcomes(got)[0])
+	require.Contains(t, got[0].String(), "outcome: refused for 3 other topics")
 }
 
 func TestAuditLeavesAFailoverUnfinishedWhoseTopicWasTakenBack(t *testing.T) {
@@ -163,6 +195,45 @@ func TestLargeFailoverIsOneIncidentInSmallRecords(t *testing.T) {
 	got := f.incidents()
 	require.Len(t, got, 1)
 	require.Equal(t, topics, got[0].Topics)
+}
+
+func TestAuditOfAHundredThousandPartitionsIsCompleteAndShort(t *testing.T) {
+	sample.Skip(t, "TestLargeFailoverIsOneIncidentInSmallRecords")
+	const topicCount, partitionCount, topicsPerWrite = 1000, 100, 20
+	f := newFixture(t)
+	f.env.static = map[string]string{config.PartitionsMax: "100000"}
+	f.createMirror("m")
+	f.env.newID = messages.NewTopicID
+	var topics []string
+	for i := range topicCount {
+		topics = append(topics, fmt.Sprintf("%0100d", i))
+		f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(partitionCount, topics[i])})
+	}
+	f.runAs(operator, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, OffsetJump: true})
+	require.Less(t, waitingBytes(f.img), commandEventBytesMax/4)
+	for _, e := range f.img.WaitingEvents() {
+		require.Less(t, len(e.JSON), 2*eventBytesMax)
+	}
+
+	var states [][]byte
+	key := wire.LastMirrorEpochsKey{MirrorName: "m"}
+	var epochs wire.LastMirrorEpochsValue // each record repeats all earlier ones
+	for i, topic := range topics {
+		entry := wire.LastMirrorEpochsValueTopicEpochs{Name: topic}
+		for n := range int32(partitionCount) {
+			tp := messages.TopicPartition{Topic: topic, Partition: n}
+			states = append(states, stateBatch(f.env.nowMillis, tp, messages.StateStopped))
+			entry.Partitions = append(entry.Partitions, wire.LastMirrorEpochsValuePartitionEpoch{PartitionIndex: n})
+		}
+		epochs.Topics = append(epochs.Topics, entry)
+		if (i+1)%topicsPerWrite == 0 {
+			states = append(states, batch.Single(f.env.nowMillis, key.AppendTo(nil), epochs.AppendTo(nil)))
+		}
+	}
+	got := f.incidents(states...)
+	require.Equal(t, []string{"failover: done"}, outcomes(got))
+	require.Equal(t, topicCount*partitionCount, got[0].Loss.Partitions)
+	require.Less(t, len(got[0].String()), 2000)
 }
 
 func TestWaitingEventsAreBoundedAndNeverRefuseAFailover(t *testing.T) {

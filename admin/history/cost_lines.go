@@ -84,6 +84,10 @@ func (f *folding) describeLoss() []string {
 	if f.loss.RolledBack > 0 {
 		lines[0] = plural.Count(f.loss.RolledBack, "record") + " rolled back; otherwise " + lines[0]
 	}
+	if n := verdicts[cost.Restarted]; n > 0 {
+		lines = append(lines, "a later start has mirrored "+plural.Count(n, "topic")+
+			" again, so whatever the source still had of those records is not lost")
+	}
 	return lines
 }
 

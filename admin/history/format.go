@@ -155,9 +155,9 @@ func requesterFields(prefix string, by messages.Requester) []string {
 	return out
 }
 
-// quoteIfNeeded quotes a value that is empty or contains spaces, quotes or control characters.
+// quoteIfNeeded quotes a value that is empty or contains spaces, quotes or unprintable characters.
 func quoteIfNeeded(s string) string {
-	if s == "" || strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r == '"' || r == 0x7f }) {
+	if s == "" || strings.ContainsFunc(s, func(r rune) bool { return r == ' ' || r == '"' || !strconv.IsPrint(r) }) {
 		return strconv.Quote(s)
 	}
 	return s

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"kagami/admin/history/cost"
+	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
@@ -171,7 +172,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Command != nil {
 		f.addCommand(e.Command)
 	}
-	if e.Kind == KindCommand || e.Kind == messages.AuditLossless {
+	if e.Kind == KindCommand || e.Kind == messages.AuditLossless || isBookkeeping(e) {
 		return
 	}
 	if e.Removed != nil || e.Kind == messages.AuditCompared { // see describeCost
@@ -179,6 +180,9 @@ func (f *folding) add(e Event, aftereffect bool) {
 	}
 	if e.Partition < 0 {
 		f.note(e, f.describe(e))
+		return
+	}
+	if e.Kind == KindLastEpochDeleted && aftereffect { // the partition is gone
 		return
 	}
 	tp := e.topicPartition()
@@ -205,6 +209,19 @@ func (f *folding) add(e Event, aftereffect bool) {
 	}
 }
 
+// isBookkeeping reports whether an event is a step that every such move has, and that would look like another command.
+func isBookkeeping(e Event) bool {
+	if e.origin == nil {
+		return false
+	}
+	switchesOver := e.origin.Action == messages.ActionSwitchover
+	if e.Kind == messages.AuditConfigs { // a stop excludes its patterns from the discovery
+		moves := switchesOver || e.origin.Action == messages.ActionFailover || e.origin.Action == messages.ActionRewind
+		return moves && len(e.origin.Changes) > 1
+	}
+	return e.Kind == messages.AuditRetired && switchesOver
+}
+
 // nameInText matches a partition's name, and all of a host, an address or a path that contains one.
 var nameInText = regexp.MustCompile(`[\w./-]*\w(:\d+)?`)
 
@@ -226,6 +243,9 @@ var obviousChanges = map[messages.AuditAction]Kind{
 
 // describe returns the line for an event about a topic or the mirror. It leaves out what the title says.
 func (f *folding) describe(e Event) string {
+	if len(e.Configs) == 1 && e.Configs[config.MirrorWriteFence] == messages.UndoFence {
+		return "write fence set for an undo"
+	}
 	var words []string
 	name, _ := nameOf(e)
 	isInTitle := name == f.Name || e.Kind == KindPoint || desiredBy[e.Kind] != 0
@@ -233,7 +253,8 @@ func (f *folding) describe(e Event) string {
 		isInTitle = isInTitle || e.Kind == messages.AuditConfigs ||
 			e.Kind == obviousChanges[messages.AuditAction(f.Name)]
 	}
-	if !isInTitle || e.Kind == messages.AuditReturn || e.Kind == messages.AuditTarget {
+	isOfGuest := e.Kind == messages.AuditReturn || e.Kind == messages.AuditTarget || isPromotion(e)
+	if !isInTitle || isOfGuest {
 		words = append(words, e.Summary())
 	}
 	if e.Kind == messages.AuditStart {
@@ -289,7 +310,7 @@ func (f *folding) finish() Incident {
 	f.describeCost(&in)
 	f.describeCommand(&in)
 	for _, line := range f.lines {
-		if line == truncatedLine && len(f.account.Removals()) > 0 {
+		if line == truncatedLine && (len(f.account.Removals()) > 0 || f.hasDone(messages.ActionUndo)) {
 			continue
 		}
 		if line == "" { // these topics are named only if their partitions are not

@@ -8,6 +8,7 @@ import (
 
 	"kagami/messages"
 	"kagami/persistence/metadata"
+	"kagami/test/sample"
 )
 
 func TestRemovalsOfAllReplicasJoinTheirCauseOnce(t *testing.T) {
@@ -58,4 +59,36 @@ func TestRemovalsOfAllReplicasJoinTheirCauseOnce(t *testing.T) {
 		"retire: 1 topic, 4 records removed, events=3",
 		"quarantine entries expired: 1 topic, events=1",
 	}, got)
+}
+
+func TestRemovalsFromAHundredThousandPartitionsShareALine(t *testing.T) {
+	sample.Skip(t, "TestRemovalsOfAllReplicasJoinTheirCauseOnce")
+	trail := newTrail("m")
+	line := newTimeline(nil)
+	record := func(a messages.AuditEvent) {
+		trail.dropRepeats(&a)
+		for _, e := range expand(&a) {
+			line.add(e)
+		}
+	}
+	stop := messages.AuditEvent{Action: messages.ActionRewind, By: ops}
+	for i := range 1000 {
+		stop.Changes = append(stop.Changes,
+			messages.AuditChange{Kind: messages.AuditStop, Topic: fmt.Sprint("t", i), Partitions: 100})
+	}
+	record(stop)
+	for i, c := range stop.Changes {
+		report := messages.AuditEvent{ID: int64(i + 1)}
+		for n := range c.Partitions {
+			r := messages.RemovedRecords{
+				ID: fmt.Sprint(i, "-", n), Topic: c.Topic, Partition: n, Reason: messages.RemovalRollback, Records: 2,
+			}
+			report.Changes = append(report.Changes, messages.AuditChange{Kind: messages.AuditRemoved, Removed: &r})
+		}
+		record(report)
+	}
+	got := line.finish()
+	require.Len(t, got, 1)
+	require.EqualValues(t, 200_000, got[0].Cost.Records)
+	require.Less(t, len(got[0].String()), 1000)
 }

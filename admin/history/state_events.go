@@ -169,36 +169,31 @@ func (s *stateReplay) applyStateRecord(r mirrorstate.Record, e Event) Event {
 // applyEpochsRecord returns an event for each last mirror epoch that changed. The record always holds the
 // epochs of the entire mirror.
 func (s *stateReplay) applyEpochsRecord(r mirrorstate.Record, template Event) []Event {
-	before := map[messages.TopicPartition]int32{}
-	for _, tp := range s.shard.Partitions(s.mirror) {
-		before[tp] = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
-	}
+	before := s.shard.Epochs(s.mirror)
 	_ = s.shard.Apply(r) // Applying a decoded epochs record cannot fail.
 	var out []Event
-	for _, tp := range s.shard.Partitions(s.mirror) {
+	add := func(kind Kind, tp messages.TopicPartition, epoch int32, detail string) {
 		e := template
-		e.Kind = KindLastEpoch
+		e.Kind = kind
 		e.Topic = tp.Topic
 		e.Partition = tp.Partition
-		e.LastMirrorEpoch = s.shard.Get(s.mirror, tp, messages.NoOffset).LastMirrorEpoch
-		old, known := before[tp]
-		delete(before, tp)
-		switch {
-		case known && old == e.LastMirrorEpoch, !known && e.LastMirrorEpoch == messages.NoEpoch:
-			continue
-		case e.LastMirrorEpoch == messages.NoEpoch:
-			e.Kind = KindLastEpochDeleted
-			e.Detail = fmt.Sprintf("was %d", old)
-		}
+		e.LastMirrorEpoch = epoch
+		e.Detail = detail
 		out = append(out, e)
 	}
-	for tp, old := range before { // The partitions left in before had a last mirror epoch that the new record omits.
-		e := template
-		e.Kind = KindLastEpochDeleted
-		e.Topic = tp.Topic
-		e.Partition = tp.Partition
-		e.Detail = fmt.Sprintf("was %d", old)
-		out = append(out, e)
+	for tp, epoch := range r.Epochs {
+		if epoch == messages.NoEpoch {
+			continue
+		}
+		if old, known := before[tp]; !known || old != epoch {
+			add(KindLastEpoch, tp, epoch, "")
+		}
+		delete(before, tp)
+	}
+	for tp, old := range before {
+		if old != messages.NoEpoch {
+			add(KindLastEpochDeleted, tp, messages.NoEpoch, fmt.Sprintf("was %d", old))
+		}
 	}
 	slices.SortStableFunc(out, func(a, b Event) int { return a.topicPartition().Compare(b.topicPartition()) })
 	return out

@@ -240,6 +240,8 @@ func requestBehind(e Event) Kind {
 func (t *timeline) addPartitionEvent(e Event) {
 	m := t.partitions[e.topicPartition()]
 	aftereffect := false
+	hasNewLeader := e.Kind == messages.AuditLeader && e.From != ""
+	deletion := t.removals.latest[topicCause{e.Topic, byDeletion}]
 	switch kind, f := requestBehind(e), t.byTopic[e.Topic]; {
 	case e.Command != nil:
 		m = membership{incident: t.commandFor(e)}
@@ -261,6 +263,11 @@ func (t *timeline) addPartitionEvent(e Event) {
 	case isUncleanElection(e):
 		t.put(t.incidentFor(e), e, false)
 		return
+	case e.Kind == KindLastEpochDeleted && deletion != nil:
+		t.put(deletion, e, true)
+		return
+	case hasNewLeader && m.settledAt != 0: // no request moves a leader
+		m = membership{t.incidentFor(e), e.Millis}
 	case e.Kind == messages.AuditLeader && f != nil && m.incident != f && e.Millis-f.end <= relatedMillis:
 		t.put(f, e, true) // a start raises the epochs of all partitions before some of them have moved
 		return

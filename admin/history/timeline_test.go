@@ -117,6 +117,44 @@ partition failure (1 topic, 3 partitions, 10m0s)
 recover by User:ops (1 topic, 1 partition)
     t-3: MIRRORING
     accepted: force`},
+		{"a later election is not part of the last request", func(s *script) {
+			s.request(messages.AuditResume, "t", ops)
+			s.move("t", 0, messages.StateMirroring, "desired active (resume)")
+			e := s.add(messages.AuditLeader, LogMetadata, "t", 0, node)
+			e.From = "node 2"
+			e.To = "node 1"
+		}, `
+resume by User:ops (1 topic, 1 partition)
+    t-0: MIRRORING
+leader change (1 topic, 1 partition)
+    t-0: leader node 2 -> node 1`},
+		{"a deleted topic takes its epochs with it", func(s *script) {
+			s.request(messages.AuditTopicDeleted, "t", ops)
+			s.add(KindLastEpochDeleted, LogStates, "t", 0, node)
+		}, `
+topic deleted by User:ops (1 topic)
+    t: topic deleted`},
+		{"names cannot reverse a line", func(s *script) {
+			s.request(messages.AuditACLsCopied, "", messages.Requester{Principal: "User:\u202ea"}).Detail = "b\u202ec"
+		}, `
+acls copied by "User:\u202ea"
+    b c`},
+		{"the fence of an undo does not claim that it is unfinished", func(s *script) {
+			fence := map[string]string{"mirror.write.fence": messages.UndoFence}
+			s.request(messages.AuditTopicConfigs, "t", ops).Configs = fence
+		}, `
+topic configs by User:ops (1 topic)
+    t: write fence set for an undo`},
+		{"a start after a stop", func(s *script) {
+			s.request(messages.AuditStop, "t", ops).change.Partitions = 1
+			s.request(messages.AuditStart, "t", ops)
+		}, `
+stop by User:ops (1 topic)
+    lost: unknown, because 1 of 1 partition did not report a completed stop; known to be missing: 0 records
+    a later start has mirrored 1 topic again, so whatever the source still had of those records is not lost
+    t: stop
+start by User:ops (1 topic)
+    t: start`},
 		{"requests of different users or with another one between them stay apart", func(s *script) {
 			s.request(messages.AuditPause, "a", ops)
 			s.request(messages.AuditPause, "b", messages.Requester{Principal: "User:eve\nx"})

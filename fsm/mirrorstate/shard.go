@@ -294,6 +294,14 @@ func topicWasRecreated(a, b int64) bool {
 	return a != messages.NoOffset && b != messages.NoOffset && a != b
 }
 
+// Epochs returns a new map with the last mirror epochs of a mirror.
+func (s *Shard) Epochs(mirror string) map[messages.TopicPartition]int32 {
+	if m := s.mirrors[mirror]; m != nil {
+		return maps.Clone(m.epochs)
+	}
+	return nil
+}
+
 // Point returns a mirror's encoded consistent point, or nil if it has none.
 func (s *Shard) Point(mirror string) []byte {
 	if m := s.mirrors[mirror]; m != nil {

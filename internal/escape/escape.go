@@ -7,10 +7,10 @@ import (
 )
 
 // OneLine replaces control characters with spaces, so that text from another cluster can neither
-// break a table nor send escape sequences to the terminal.
+// break a table, reverse the direction of a line nor send escape sequences to the terminal.
 func OneLine(text string) string {
 	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
+		if unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp) {
 			return ' '
 		}
 		return r

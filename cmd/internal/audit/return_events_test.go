@@ -55,7 +55,7 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 		`mirror m return COPYING detail="id 7, target k:9092 (cluster K), guest broker 9" by=User:ops`,
 		`mirror m return COPYING detail="throttle 1000 bytes/s" by=User:ops`,
 		`t-0 return detail="the copy begins at offset 10; the target's offsets 10 to 12 are in quarantine" by=User:node-1`,
-		`mirror m return COPYING -> REMOVED by=User:node-1`,
+		`mirror m return COPYING -> REMOVED detail="k:9092 (cluster K)" by=User:node-1`,
 		`t-0 return detail="the target holds its original records below offset 10" by=User:node-1`,
 	}, got)
 }

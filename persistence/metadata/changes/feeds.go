@@ -1,8 +1,6 @@
 package changes
 
 import (
-	"fmt"
-
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -21,7 +19,7 @@ func ofFeed(before, now *metadata.Target) (out []change) {
 			since = before.DownSince
 		}
 		outage := messages.SourceOutage{Since: since}
-		detail := fmt.Sprintf("%s (cluster %s), %s", now.Address, now.ClusterID, downSince(outage))
+		detail := clusterOf(now) + ", " + downSince(outage)
 		out = append(out, change{Kind: kind, Detail: detail})
 	}
 	for _, t := range now.Adopted {

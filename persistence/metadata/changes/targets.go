@@ -48,6 +48,8 @@ func (b Batch) describeTarget(before, now *metadata.Target) (details []string) {
 			now.ID, now.Address, now.ClusterID, now.Guest.BrokerID))
 	} else if now.Feeds() && hasNewSettings {
 		details = append(details, "new settings for "+now.Address)
+	} else if before.Feeds() && !now.Feeds() {
+		details = append(details, clusterOf(now))
 	}
 	if now.ThrottleBytes != before.ThrottleBytes {
 		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))
@@ -58,6 +60,10 @@ func (b Batch) describeTarget(before, now *metadata.Target) (details []string) {
 	return append(details, now.Notes[min(len(before.Notes), len(now.Notes)):]...)
 }
 
+func clusterOf(t *metadata.Target) string {
+	return fmt.Sprintf("%s (cluster %s)", t.Address, t.ClusterID)
+}
+
 func ofTargetTopics(before, now *metadata.Target) (out []change) {
 	isNew := before.ID != now.ID
 	isReturn := now.Return != nil
@@ -66,12 +72,11 @@ func ofTargetTopics(before, now *metadata.Target) (out []change) {
 			out = append(out, change{Kind: messages.AuditReturning, Topic: t.Name})
 		}
 		if t.Stage != before.Named(t.Name).Stage && t.Stage != messages.TargetFed {
-			out = append(out, change{
-				Kind:     messages.AuditHandover,
-				Topic:    t.Name,
-				To:       string(t.Stage),
-				OfReturn: isReturn,
-			})
+			c := change{Kind: messages.AuditHandover, Topic: t.Name, To: string(t.Stage), OfReturn: isReturn}
+			if t.Stage == messages.TargetPromoted { // no command names the destination
+				c.Detail = clusterOf(now)
+			}
+			out = append(out, c)
 		}
 	}
 	if isNew && !isReturn {
