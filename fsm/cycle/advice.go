@@ -98,7 +98,7 @@ var (
 	undo     = Step{Undo, ClientsStayed, "If the applications have stayed on the source, undo the failover"}
 	endUndo  = Step{Undo, Always, "Repeat it, which unlocks the topics if it cannot succeed"}
 	restart  = Step{ForceStart, ClientsStayed, "If the applications run on the source, mirror it again"}
-	reverse  = Step{Reverse, ClientsMoved, "Once no application uses the former source, make it the standby"}
+	reverse  = Step{Reverse, ClientsMoved, "Once the topics are unused on the former source, make it their standby"}
 	failBack = Step{FailBack, ClientsMoved, "To fail back, mirror this cluster on the source (docs/how-to/failback.md)"}
 	replace  = Step{Quarantine, Intended, "Unless applications use the old copy, mirror the new topic instead"}
 	moveRest = Step{
