@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"testing"
 
@@ -148,6 +149,38 @@ func TestAuditFilesTheEndOfAReturnUnderItsSwitchover(t *testing.T) {
 	require.Equal(t, []string{"a"}, got[1].Topics)
 }
 
+func TestAbortedReturnCostsOnlyWhatItHasTruncated(t *testing.T) {
+	for truncated := range int32(3) {
+		f := failedOver(t)
+		start := f.startOfReturn("a")
+		start.Target.Adopted = []messages.AdoptedTopic{
+			{
+				Name: "a", TargetID: start.Target.Topics[0].TargetID, Partitions: 2,
+				CopiedEnds: make([]messages.CopiedEnd, 2),
+			},
+		}
+		f.runAs(operator, start)
+		for n := range int32(2) {
+			tail := messages.RemovedRecords{
+				ID: fmt.Sprint(n), Reason: messages.RemovalTargetTail, Cluster: "A", Topic: "a",
+				Partition: n, Records: 5,
+			}
+			saved := messages.AuditEvent{Changes: []messages.AuditChange{{Kind: messages.AuditRemoved, Removed: &tail}}}
+			f.runAs(theFeed, messages.RecordAuditEvents{Mirror: "m", Events: []messages.AuditEvent{saved}})
+		}
+		for n := range truncated {
+			taken := messages.TargetPartition{Topic: "a", Partition: n, Lineage: []messages.EpochStart{{Epoch: 1}}}
+			f.apply([]metadata.Record{metadata.TargetPartitionRecord(f.img.Return("m").Target, taken)})
+		}
+		f.runAs(operator, f.changeOfReturn("REMOVING"))
+		f.runAs(theFeed, f.changeOfReturn("REMOVED"))
+		got := f.incidents()
+		require.Equal(t, []string{"reverse: done", "target remove: done"}, outcomes(got))
+		require.EqualValues(t, 5*truncated, got[0].Cost.Records)
+		require.Equal(t, truncated < 2, strings.Contains(got[0].String(), "but not removed"))
+	}
+}
+
 func TestAuditFindsTheCommandOfATransitionDespiteClockSkew(t *testing.T) {
 	f := withTarget(t)
 	f.runAs(operator, takeA)
@@ -207,7 +240,9 @@ func TestAuditOfAHundredThousandPartitionsIsCompleteAndShort(t *testing.T) {
 	var topics []string
 	for i := range topicCount {
 		topics = append(topics, fmt.Sprintf("%0100d", i))
-		f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(partitionCount, topics[i])})
+	}
+	for some := range slices.Chunk(topics, 100) {
+		f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(partitionCount, some...)})
 	}
 	f.runAs(operator, messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, OffsetJump: true})
 	require.Less(t, waitingBytes(f.img), commandEventBytesMax/4)

@@ -30,12 +30,23 @@ func (f *folding) describeCost(in *Incident) {
 		in.Details = append(in.Details, Detail{Text: line})
 	}
 	var removed []messages.RemovedRecords
+	var saved int64
+	spared := subjects{}
 	for _, r := range f.account.Removals() {
+		if r.IsSpared() {
+			saved += r.Lost()
+			spared[r.TopicPartition()] = struct{}{}
+			continue
+		}
 		shown := r.RemovedRecords
 		shown.Records = r.Lost()
 		removed = append(removed, shown)
 	}
 	in.Details = append(in.Details, describeRemovals(append(removed, f.fates...))...)
+	if len(spared) > 0 {
+		text := plural.Count(saved, "record") + " saved to the quarantine, but not removed, because of an abort"
+		in.Details = append(in.Details, Detail{spared.String(), text})
+	}
 	if in.Cost != nil && in.Cost.Repeated > 0 {
 		text := fmt.Sprintf("the cost of an earlier incident includes %d of the removed records", in.Cost.Repeated)
 		in.Details = append(in.Details, Detail{Text: text})

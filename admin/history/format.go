@@ -70,6 +70,8 @@ func (e Event) Summary() string {
 		return "last mirror epoch"
 	case KindLastEpochDeleted:
 		return "last mirror epoch dropped"
+	case messages.AuditLeft:
+		return "left the mirror"
 	case KindPoint:
 		return "consistent point"
 	case KindDamaged:

@@ -175,14 +175,14 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Kind == KindCommand || e.Kind == messages.AuditLossless || isBookkeeping(e) {
 		return
 	}
-	if e.Removed != nil || e.Kind == messages.AuditCompared { // see describeCost
+	if e.Removed != nil || e.Kind == messages.AuditCompared || e.Kind == changes.Spared { // see describeCost
+		return
+	}
+	if aftereffect && (e.Kind == KindLastEpochDeleted || e.Kind == KindTombstone) { // part of every deletion
 		return
 	}
 	if e.Partition < 0 {
 		f.note(e, f.describe(e))
-		return
-	}
-	if e.Kind == KindLastEpochDeleted && aftereffect { // the partition is gone
 		return
 	}
 	tp := e.topicPartition()

@@ -7,6 +7,7 @@ import (
 
 	"kagami/admin/history/cost"
 	"kagami/messages"
+	"kagami/persistence/metadata/changes"
 )
 
 // report is the same for what all replicas report about a removal, or about one fate of its entry.
@@ -130,6 +131,10 @@ func (r removals) add(f *folding, e Event) {
 		r.ledger.Settle(e.Topic, cost.Lossless)
 	case e.Kind == messages.AuditCompared:
 		r.ledger.Compare(&f.account, e.Topic, e.From)
+	case e.Kind == changes.Spared:
+		if adoption := r.latest[topicCause{e.Topic, byAdoption}]; adoption != nil {
+			adoption.account.Spare(e.topicPartition())
+		}
 	case e.Kind == messages.AuditQuarantined:
 		r.latest[topicCause{e.Topic, byQuarantine}] = f
 	case e.Kind == messages.AuditTopicDeleted:

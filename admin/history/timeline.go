@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"kagami/messages"
+	"kagami/persistence/metadata/changes"
 )
 
 // relatedMillis is how soon an event must follow an incident to be counted as part of it, unless its cause
@@ -40,6 +41,7 @@ type timeline struct {
 	byTopic    map[string]*folding // the same for each topic
 	partitions map[messages.TopicPartition]membership
 
+	deletion  *folding // the latest of the mirror
 	byCommand map[commandKey]*folding
 	// byRequest keeps a request for the partitions that carry it out only after the next one has arrived.
 	byRequest map[topicRequest]*folding
@@ -80,6 +82,8 @@ func (t *timeline) add(e Event) {
 		t.batch = append(t.batch, e)
 	case e.Partition >= 0:
 		t.addPartitionEvent(e)
+	case e.Kind == KindTombstone && t.deletion != nil:
+		t.put(t.deletion, e, true)
 	case e.Kind == KindPoint && followsStop:
 		t.put(t.request, e, true)
 	default:
@@ -180,6 +184,8 @@ func (t *timeline) continuedBy(e Event) *folding {
 		return f
 	case e.change.OfReturn:
 		return t.byGuest[messages.AuditReturn]
+	case e.Kind == changes.Spared:
+		return t.byGuest[messages.AuditTarget]
 	case e.Kind == messages.AuditHandover:
 		return t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]
 	}
@@ -202,6 +208,9 @@ func (t *timeline) noteRequest(f *folding, e Event) {
 	if e.Kind == messages.AuditStop {
 		f.requested += int(e.change.Partitions)
 		f.stopped++
+	}
+	if e.Kind == messages.AuditDeleted {
+		t.deletion = f
 	}
 	if e.change.Moves {
 		t.byGuest[messages.AuditTarget] = f

@@ -32,7 +32,8 @@ func (c *Cost) add(other Cost) {
 type Account struct {
 	moves       []*move
 	removals    []*Removal
-	follows     map[string]*move // see [Ledger.Adopt]
+	follows     map[string]*move                 // see [Ledger.Adopt]
+	spared      map[messages.TopicPartition]bool // see [Account.Spare]
 	hasCompared bool
 }
 
@@ -67,7 +68,7 @@ func (a *Account) Total() *Cost {
 	}
 	total := a.Loss()
 	for _, r := range a.removals {
-		if !r.isRollbackOfMove() {
+		if !r.isRollbackOfMove() && !r.IsSpared() {
 			total.add(r.cost())
 		}
 	}
@@ -77,7 +78,7 @@ func (a *Account) Total() *Cost {
 // Verdict says what is known about the loss of a move.
 type Verdict int8
 
-// The verdicts. Only Open is ever replaced.
+// The verdicts. Only Open is ever replaced, and Compared by Undone.
 const (
 	Open      Verdict = iota + 1 // the former source has not been compared yet
 	Compared                     // its own records have been counted
@@ -185,9 +186,9 @@ func (l *Ledger) Stopped(tp messages.TopicPartition, progress messages.Progress)
 	}
 }
 
-// Settle gives the move of a topic its verdict, if that is still open.
+// Settle gives the move of a topic its verdict, if that is still open. An undo can also follow an aborted reversal.
 func (l *Ledger) Settle(topic string, v Verdict) {
-	if m := l.moves[topic]; m != nil && m.verdict == Open {
+	if m := l.moves[topic]; m != nil && (m.verdict == Open || (m.verdict == Compared && v == Undone)) {
 		m.verdict = v
 	}
 }
@@ -195,7 +196,12 @@ func (l *Ledger) Settle(topic string, v Verdict) {
 // Compare settles the move of a topic, because an incident has compared its former source.
 func (l *Ledger) Compare(a *Account, topic, cluster string) {
 	a.hasCompared = true
-	if m := l.moveFor(a, topic); m != nil && m.verdict == Open {
+	m := l.moveFor(a, topic)
+	if m == nil {
+		return
+	}
+	l.takeOverSpared(a, m, cluster)
+	if m.verdict == Open {
 		m.verdict = Compared
 		m.source = cluster
 		m.comparedIn = a
@@ -258,7 +264,10 @@ func (p *partition) relate(r *Removal) {
 	hasReason := func(reason messages.RemovalReason) bool {
 		return r.Reason == reason || (r.Reason == messages.RemovalRecopy && r.Records > 0)
 	}
+	spared := slices.IndexFunc(p.later, func(o *Removal) bool { return o.Cluster == r.Cluster && o.IsSpared() })
 	switch {
+	case r.Reason == messages.RemovalTargetTail && spared >= 0:
+		p.later[spared] = r
 	case r.Reason == messages.RemovalRollback:
 		p.rollback = r
 	case hasReason(messages.RemovalFailback) && m.verdict == Open && p.unsent == nil:

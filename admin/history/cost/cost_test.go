@@ -133,3 +133,24 @@ func TestReplacedTopicRepeatsItsDeletedCopy(t *testing.T) {
 	s.Stop(&Account{}, "t")
 	require.Equal(t, &Cost{105, true, 0}, replace(&Account{}), "a later topic")
 }
+
+func TestTailOfAnAbortedReversalCountsForTheOneThatRemovesIt(t *testing.T) {
+	for _, end := range []int64{137, 140} {
+		s := newStory(0, 0)
+		var aborted Account
+		s.report(&aborted, messages.RemovalTargetTail, "A", 100, 137)
+		aborted.Spare(messages.TopicPartition{Topic: "t"})
+		s.reverse(100, end)
+		require.Equal(t, &Cost{Exact: true}, aborted.Total())
+		require.Equal(t, []Cost{{end - 100, true, 0}, {end - 100, true, end - 100}}, s.costs())
+	}
+}
+
+func TestUndoAfterAnAbortedReversalCostsNothing(t *testing.T) {
+	s := newStory(0, 0)
+	s.reverse(100, 137)
+	s.next.Spare(messages.TopicPartition{Topic: "t", Partition: -1})
+	require.Equal(t, []Cost{{37, true, 0}, {0, true, 0}}, s.costs())
+	s.Settle("t", Undone)
+	require.Equal(t, []Cost{{0, true, 0}, {0, true, 0}}, s.costs())
+}
