@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -23,20 +24,16 @@ var update = flag.Bool("update", false, "rewrite the fingerprints of nats-server
 
 const natsFingerprints = "testdata/nats-server.txt"
 
-// linkedTimers are the variables that cluster/bus/election.go sets through go:linkname. The linker
-// checks neither their type nor their meaning.
-const linkedTimers = "minElectionTimeout maxElectionTimeout hbInterval"
-
-const reviewTimers = "cluster/bus/election.go: the linked variables must still be time.Duration values with the same " +
-	"defaults, and set the election timeout and the heartbeat interval"
+// linkname matches a binding to nats-server. Its groups are the receiver's type, if any, and the name.
+var linkname = regexp.MustCompile(
+	`(?m)^//go:linkname \w+ github\.com/nats-io/nats-server/v2/server\.(?:\(?\*?(\w+)\)?\.)?(\w+)$`)
 
 // natsInternals maps what to review to the private declarations of nats-server that it relies on.
 var natsInternals = map[string]string{
-	reviewTimers: linkedTimers + " minElectionTimeoutDefault maxElectionTimeoutDefault hbIntervalDefault",
-	"cluster/bus/jetstream_leaders.go: the linked functions must keep their signatures, a RaftNode must be a *raft, " +
-		"and an expired timeout must start an ordinary election": "Server.lookupRaftNode raft.resetElectWithLock " +
-		"raft.runAsFollower",
-	"Errorf in cluster/bus/server_log.go: each of these must log a \"critical write error\"": "raft.setWriteErrLocked raft.error stream.setWriteErrLocked fileStore.setWriteErr jetStream.setMetaWriteErrLocked",
+	"cluster/bus/jetstream_leaders.go: a RaftNode must be a *raft, and an expired timeout must start an ordinary " +
+		"election": "raft.runAsFollower",
+	`Errorf in cluster/bus/server_log.go: each of these must log a "critical write error"`: "raft.error " +
+		"raft.setWriteErrLocked stream.setWriteErrLocked fileStore.setWriteErr jetStream.setMetaWriteErrLocked",
 	"the paths in cluster/bus/guard/files.go": "defaultStoreDirName defaultMetaGroupName streamsDir msgDir blkScan " +
 		"streamStreamStateFile " +
 		"snapshotsDir snapFileT termVoteFile peerStateFile",
@@ -60,19 +57,12 @@ var natsInternals = map[string]string{
 func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 	t.Parallel()
 	code := natsDeclarations(t)
-	review := map[string]string{}
+	review := linkedDeclarations(t, code)
 	for what, names := range natsInternals {
 		for name := range strings.FieldsSeq(names) {
 			review[name] = what
 			require.NotNil(t, code[name], "nats-server no longer declares %s. Review %s. Then correct natsInternals.",
 				name, what)
-		}
-	}
-	for name, tokens := range code {
-		if review[name] == "" && slices.ContainsFunc(strings.Fields(linkedTimers), func(v string) bool {
-			return slices.Contains(tokens, v)
-		}) {
-			review[name] = reviewTimers
 		}
 	}
 	var lines []string
@@ -93,10 +83,40 @@ func TestNATSServerInternalsAreUnchanged(t *testing.T) {
 		}
 		reported[name] = true
 		if review[name] == "" {
-			review[name] = reviewTimers // a function that no longer uses a timer
+			review[name] = "the go:linkname bindings, one of which it no longer uses"
 		}
 		t.Errorf("nats-server has changed %s. Review %s. Then run: go test ./test/arch -update", name, review[name])
 	}
+}
+
+// linkedDeclarations returns what to review for each declaration that the repository binds with go:linkname, because
+// the linker checks neither its type nor its meaning. A variable also brings in its default and its users.
+func linkedDeclarations(t *testing.T, code map[string][]string) map[string]string {
+	t.Helper()
+	review := map[string]string{}
+	for file, source := range readFiles(t, ".go") {
+		directives := strings.Count(source, "\n//go:linkname ")
+		if directives == 0 {
+			continue
+		}
+		bindings := linkname.FindAllStringSubmatch(source, -1)
+		require.Len(t, bindings, directives, "%s binds a declaration that this test has no fingerprint for", file)
+		for _, binding := range bindings {
+			linked := strings.TrimPrefix(binding[1]+"."+binding[2], ".")
+			what := fmt.Sprintf("%s: %s must keep its type, its default and its meaning", file, linked)
+			require.NotNil(t, code[linked], "nats-server no longer declares %s. Review %s.", linked, what)
+			review[linked] = what
+			if code[linked][0] == "func" {
+				continue
+			}
+			for name, tokens := range code {
+				if slices.Contains(tokens, linked) || slices.Contains(code[linked], name) {
+					review[name] = what
+				}
+			}
+		}
+	}
+	return review
 }
 
 // natsDeclarations returns the tokens of each top-level declaration of nats-server, without comments.
