@@ -4,7 +4,7 @@ import (
 	"io"
 	"slices"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 
 	"kagami/fsm/plan"
 	"kagami/internal/config"

@@ -6,7 +6,7 @@ import (
 	"os"
 	"syscall"
 
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 )
 
 // A node reads its file every second, so these limits bound the memory that a mistaken or hostile one takes.

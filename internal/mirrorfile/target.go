@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/magiconair/properties"
-	"gopkg.in/yaml.v3"
+	"go.yaml.in/yaml/v3"
 
 	"kagami/fsm/plan"
 	"kagami/messages"
