@@ -11,6 +11,7 @@ SLOW     ?= 5s
 TESTSUM  := gotest.tools/gotestsum@v1.13.0
 LINT     := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 GOLINES  := github.com/golangci/golines@v0.16.0 --max-len=120 --base-formatter=gofmt --no-reformat-tags --no-chain-split-dots
+VULN     := golang.org/x/vuln/cmd/govulncheck@v1.11.0
 HELM     ?= $(GO) run helm.sh/helm/v4/cmd/helm@v4.3.2
 RELEASER ?= $(GO) run github.com/goreleaser/goreleaser/v2@v2.17.0
 VERSION  ?= $(shell git describe --tags --match 'v[0-9]*' --dirty 2>/dev/null || git describe --always --exclude '*' --dirty 2>/dev/null | sed 's/^/v0.0.0-g/')
@@ -24,7 +25,7 @@ ifeq ($(DEBUG),)
 export GOFLAGS := $(shell $(GO) env GOFLAGS) -gcflags=all=-dwarf=false '-toolexec=env GOGC=400'
 endif
 
-.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint format vet generate fuzz bench bench-all soak sick-nodes damage return-faults target-faults operator-seeds exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
+.PHONY: all help build run demo test test-full test-race test-race-gate compile-race test-gate test-rest test-extra test-integration check lint vulncheck format vet generate fuzz bench bench-all soak sick-nodes damage return-faults target-faults operator-seeds exactly-once flink-spark client-switch sim world world-days random promise chaos release release-files image test-image test-deploy test-kubernetes test-upgrade clean
 
 all: build
 
@@ -173,6 +174,10 @@ vet:
 ## lint: golangci-lint. The lowest priority lets it run beside tests on the wall clock.
 lint:
 	GOGC=400 GOMEMLIMIT=5GiB nice -n 19 $(GO) run $(LINT) run
+
+## vulncheck: fail if the product can reach a known vulnerability. VULNDB=URL replaces Go's online database.
+vulncheck:
+	$(GO) run $(VULN) $(if $(VULNDB),-db '$(VULNDB)') ./cmd/kagami ./client/...
 
 ## generate: wire codecs, protobuf code and the configuration reference
 generate:

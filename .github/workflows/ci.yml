@@ -33,6 +33,17 @@ jobs:
           go-version: "1.26"
       - run: .ci/run
 
+  vulnerabilities:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          check-latest: true # the check includes the standard library
+      - run: make vulncheck
+
   parts:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
