@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -103,12 +104,13 @@ func transfer[Response kmsg.Response](ctx context.Context, to kmsg.Requestor, re
 	return resp, nil
 }
 
-// IsRetriable reports whether Kafka has responded with an error that normally passes by itself.
+// IsRetriable reports whether err normally passes by itself. Besides Kafka's retriable codes, that is a refused
+// connection: the client may have chosen a broker that has just left, such as another mirror's guest.
 func IsRetriable(err error) bool {
 	if code, ok := errors.AsType[*fetch.CodeError](err); ok {
 		err = kerr.ErrorForCode(code.Code)
 	}
-	return kerr.IsRetriable(err)
+	return kerr.IsRetriable(err) || errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // codeError returns nil if code is 0, and otherwise an error that says what the code refers to.

@@ -31,3 +31,15 @@ func TestOffsetsThatAreStillLoadingAreAnError(t *testing.T) {
 		require.True(t, IsRetriable(loading), "a plan waits for it")
 	})
 }
+
+func TestBrokerThatHasJustLeftIsRetriable(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		servers, addresses := startThreeServers(t)
+		cluster := connect(t, addresses)
+		for id := range int32(3) {
+			servers.Broker(id).Down()
+		}
+		_, err := cluster.ReadOffsets(t.Context(), []Group{{Name: "shop"}}, true)
+		require.True(t, IsRetriable(err), "%v", err)
+	})
+}
