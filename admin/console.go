@@ -18,9 +18,8 @@ var consoleFiles embed.FS
 
 // contentSecurityPolicy confines the console to this server. It also forbids inline scripts and, in
 // browsers with Trusted Types, the DOM functions that parse strings as HTML.
-const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
-	"connect-src 'self'; " +
-	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
+const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src " +
+	"'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
 func serveConsole(w http.ResponseWriter, r *http.Request) {
 	http.ServeFileFS(w, r, consoleFiles, "console/"+cmp.Or(r.PathValue("file"), "index.html"))

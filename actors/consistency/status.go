@@ -173,9 +173,8 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	return []protection.Finding{{
 		Kind: protection.KindProgressAhead, Risk: true, Groups: groups, For: one.topics,
 		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside " +
-			"them, because its offsets have passed " +
-			"a consistent point that has stood still for five minutes; fix what holds the point back, " +
-			"or fail over with --latest",
+			"them, because its offsets have passed a consistent point that has stood still for five minutes; fix " +
+			"what holds the point back, or fail over with --latest",
 	}}
 }
 
@@ -191,8 +190,7 @@ func describeOutgrown(one set, stored cut.Point, sets map[string]string) []prote
 			return []protection.Finding{{
 				Kind: protection.KindInexact, Topics: slices.Clone(one.topics), For: one.topics,
 				Text: "exactly-once applications may repeat or skip work after a failover, because they also use a " +
-					"topic that has no consistent point yet; " +
-					"wait until it has one, or fail over with --latest",
+					"topic that has no consistent point yet; wait until it has one, or fail over with --latest",
 			}}
 		}
 	}
@@ -289,9 +287,8 @@ func (c cause) describePartition(topics []string) []protection.Finding {
 }
 
 const causeUnmatched = "a producer with transaction version 1 commits about once per round trip to the source or " +
-	"faster, so its transactions " +
-	"cannot be told apart; pause it once for a few seconds, let it commit less often, or use transaction version 2 " +
-	"(Kafka 4.0 brokers and clients)"
+	"faster, so its transactions cannot be told apart; pause it once for a few seconds, let it commit less often, or " +
+	"use transaction version 2 (Kafka 4.0 brokers and clients)"
 
 // explain says why a topic's point is missing or old.
 func (s *session) explain(topic string) cause {

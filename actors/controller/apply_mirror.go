@@ -108,9 +108,8 @@ func describeOverlaps(img *metadata.Image, c messages.ApplyMirror, declared map[
 			name = "another mirror"
 		}
 		notes = append(notes, name+" has the same source and some of the same topics. It keeps those that it has, "+
-			"and they fail over only with it. "+
-			"A mirror cannot be renamed; if that was the intention, declare the old name again and delete "+
-			"the new mirror")
+			"and they fail over only with it. A mirror cannot be renamed; if that was the intention, declare the old "+
+			"name again and delete the new mirror")
 	}
 	return slices.Compact(notes)
 }

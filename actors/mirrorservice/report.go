@@ -201,10 +201,9 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 	}
 	reversed := protection.Finding{
 		Kind: protection.KindOffsetsPending,
-		Text: "group offsets have not been copied since the reversal, so after a failover to this cluster, " +
-			"groups without a consistent point " +
-			"repeat all of their work since the move, even in exactly-once applications, and may skip some if the " +
-			"move was a promotion",
+		Text: "group offsets have not been copied since the reversal, so after a failover to this cluster, groups " +
+			"without a consistent point repeat all of their work since the move, even in exactly-once applications, " +
+			"and may skip some if the move was a promotion",
 	}
 	for _, t := range topics {
 		switch {

@@ -372,9 +372,9 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 		switch {
 		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
 		case fences[topic] != "":
-			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. "+
-				"Only if that cluster is lost, delete its config %s, "+
-				"and do without the records that it has accepted since", topic, fences[topic], config.MirrorWriteFence)
+			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. Only if that cluster "+
+				"is lost, delete its config %s, and do without the records that it has accepted "+
+				"since", topic, fences[topic], config.MirrorWriteFence)
 		case moves[topic] != "" && !awaited:
 			found[topic] = fmt.Sprintf("topic %s has moved to the target cluster %s. %s",
 				topic, moves[topic], reclaimAdvice)

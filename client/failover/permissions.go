@@ -30,9 +30,8 @@ func explainDenial(err error) error {
 		return nil
 	case isPermanent(err):
 		return newError(ErrNotPermitted, []string{err.Error()},
-			"nothing was changed, and this user may not move the topics: %w. "+
-				"An administrator can add that ACL, or all that the runbooks need with kagami acl grant "+
-				"oncall PRINCIPAL", err)
+			"nothing was changed, and this user may not move the topics: %w. An administrator can add that ACL, or "+
+				"all that the runbooks need with kagami acl grant oncall PRINCIPAL", err)
 	}
 	return fmt.Errorf("check this user's permissions: %w", err)
 }

@@ -37,9 +37,9 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		}
 	}
 	if len(copies)+len(others) == 0 {
-		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, "+
-			"deleted on the source or left out, so nothing was changed; "+
-			"to stop a topic, use kagami switchover or kagami failover", m.Name, messages.FormatList(o.Topics))
+		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, deleted on the "+
+			"source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami "+
+			"failover", m.Name, messages.FormatList(o.Topics))
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(copies, others))))
 	if o.Confirm != nil {

@@ -590,9 +590,8 @@ func (s *switchover) checkNothingLost(
 		remedy := "To copy its writes, start the topics again before anything is written here, " +
 			"and repeat the switchover" + producers
 		if report.Target != "" {
-			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, " +
-				"kagami reverse saves them in the quarantine; " +
-				"see docs/how-to/return.md"
+			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami " +
+				"reverse saves them in the quarantine; see docs/how-to/return.md"
 		}
 		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, "+
 			"or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)

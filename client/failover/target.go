@@ -53,9 +53,8 @@ func DescribeStall(m client.MirrorStatus) string {
 	return "a failover would not finish, because " + escape.OneLine(m.Target.Obstacle()) + ". " + stallChoices
 }
 
-const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami " +
-	"to make the " +
-	"topics writable here."
+const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami to make " +
+	"the topics writable here."
 
 // stallPatience is how long a target must be stuck during a handover before the operator is offered the choices.
 const stallPatience = 5 * time.Second

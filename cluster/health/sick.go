@@ -176,8 +176,8 @@ func (m *Monitor) Warnings() (warnings []string) {
 	if m.lacksQuorum() {
 		warnings = append(warnings,
 			fmt.Sprintf("node %d cannot reach a majority of its cluster, so it can neither mirror nor fail over. "+
-				"Start the other nodes, or connect to one of them. "+
-				"If they are lost, see docs/how-to/recover-a-cluster.md",
+				"Start the other nodes, or connect to one of them. If they are lost, see "+
+				"docs/how-to/recover-a-cluster.md",
 				m.Members.Self()))
 	}
 	return warnings

@@ -21,10 +21,9 @@ var (
 )
 
 // RewoundMessage is logged by a node that has applied messages that the journal has lost.
-const RewoundMessage = "journal shard was rewound or lost: the journal lacks writes that this node has applied, " +
-	"and this node may have their only copy; keep all data directories. " +
-	"If the directory kagami-journal was restored from a backup, undo that; " +
-	"otherwise run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
+const RewoundMessage = "journal shard was rewound or lost: the journal lacks writes that this node has applied, and " +
+	"this node may have their only copy; keep all data directories. If the directory kagami-journal was restored " +
+	"from a backup, undo that; otherwise run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
 
 // GapError means that messages were purged before a reader received them. The reader must copy
 // their effects from another node.

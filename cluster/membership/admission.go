@@ -32,9 +32,8 @@ const (
 )
 
 const refusalAdvice = "Start every node that is down with its own data directory, and if a directory was replaced or " +
-	"restored from a backup, undo that. " +
-	"If that is not possible, acknowledged writes may be lost: stop all nodes, keep their data directories and run " +
-	"`kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
+	"restored from a backup, undo that. If that is not possible, acknowledged writes may be lost: stop all nodes, " +
+	"keep their data directories and run `kagami cluster rebuild` (docs/how-to/recover-a-cluster.md)"
 
 const newClusterAdvice = "start every node in cluster.peers; if this cluster has run before and has lost disks, " +
 	"see docs/how-to/recover-a-cluster.md"

@@ -131,8 +131,8 @@ func TestStagedMigrationKeepsTheAccessOfMovedApplications(t *testing.T) {
 			[]kadm.DeleteSCRAM{{User: "app", Mechanism: kadm.ScramSha256}}, nil)
 		require.NoError(t, err)
 		want := "[ALLOW User:app ALL TOPIC t from * DENY User:guest WRITE TOPIC t from * DENY User:app WRITE TOPIC " +
-			"t-later from * " +
-			"ALLOW User:app READ GROUP g-moved from * ALLOW User:app WRITE TRANSACTIONAL_ID prefix x- from *]"
+			"t-later from * ALLOW User:app READ GROUP g-moved from * ALLOW User:app WRITE TRANSACTIONAL_ID prefix x- " +
+			"from *]"
 		testkit.Await(t, "the revocation", func() error {
 			var got []messages.ACL
 			for _, stored := range b.node.Store.Image().ACLs() {

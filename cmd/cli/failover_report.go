@@ -240,8 +240,8 @@ func (r reportPage) printDestinations(w io.Writer) {
 		printf(w, "Note: %s.\n\n", protection.Finding{
 			Topics: r.Promoted,
 			Text: "promoted, so there is no offset jump on the target, whose copy is complete only until the time " +
-				"that kagami target promote printed; " +
-				"this cluster's copy may have later records, which kagami reverse moves to the quarantine",
+				"that kagami target promote printed; this cluster's copy may have later records, which kagami " +
+				"reverse moves to the quarantine",
 		})
 	}
 }
@@ -287,9 +287,9 @@ func (r reportPage) remarks() (lines []string) {
 	note(describeJumps(r.Report))
 	note(r.WithoutJump, "no offset jump, so an application that stores offsets outside Kafka can skip new records if "+
 		"it has read beyond the copy")
-	note(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, "+
-		"because a group coordinator did not respond; "+
-		"they lose no record, but show lag until they read on; see docs/reference/clients.md#crossing-the-offset-jump")
+	note(r.GroupsUnmoved, "some caught-up groups may not have been moved past the failover's marker, because a group "+
+		"coordinator did not respond; they lose no record, but show lag until they read on; see "+
+		"docs/reference/clients.md#crossing-the-offset-jump")
 	for _, f := range screen.Findings(r.Notes, r.all) {
 		lines = append(lines, strings.TrimSpace("Note: "+screen.Describe(f, r.all)+". "+escape.OneLine(f.Fix)))
 	}

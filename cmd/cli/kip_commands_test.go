@@ -133,8 +133,8 @@ func TestKIPCommandLinesSetConfigsAndACLs(t *testing.T) {
 			},
 			{
 				acls + "--add --cluster-mirror my-mirror --operation Create --operation Alter --operation Describe " +
-					"--operation Delete " +
-					"--operation AlterConfigs --operation DescribeConfigs --allow-principal User:mirror-admin",
+					"--operation Delete --operation AlterConfigs --operation DescribeConfigs --allow-principal " +
+					"User:mirror-admin",
 				"Adding ACLs for resource `ResourcePattern(resourceType=CLUSTER_MIRROR, name=my-mirror, " +
 					"patternType=LITERAL)`:\n" +
 					`      (principal=User:mirror-admin, host=*, operation=CREATE, permissionType=ALLOW)

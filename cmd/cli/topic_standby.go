@@ -22,9 +22,9 @@ import (
 const standbyTimeout = 3 * time.Second
 
 func standbyError(topic string) error {
-	return fmt.Errorf("topic %s is a standby: it rejects writes, and cannot be read while Kagami feeds it, "+
-		"until a failover or "+
-		"switchover makes it writable. To check its records, run kagami verify -b KAGAMI with Kagami's address", topic)
+	return fmt.Errorf("topic %s is a standby: it rejects writes, and cannot be read while Kagami feeds it, until a "+
+		"failover or switchover makes it writable. To check its records, run kagami verify -b KAGAMI with Kagami's "+
+		"address", topic)
 }
 
 func hasStandbyLock(configs map[string]string) bool {

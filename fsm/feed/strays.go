@@ -78,7 +78,7 @@ func describeStrays(strays []targets.Partition, guest int32) string {
 	for _, there := range strays {
 		names = append(names, there.TopicPartition.String())
 	}
-	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, "+
-		"among their replicas, and writes to them can hang; "+
-		"start their other brokers, or recreate the topics: %s", guest, messages.ShortList(names))
+	return fmt.Sprintf("partitions of other topics on the target still have the guest, broker %d, among their "+
+		"replicas, and writes to them can hang; start their other brokers, or recreate the topics: "+
+		"%s", guest, messages.ShortList(names))
 }

@@ -37,9 +37,8 @@ const PendingAdvice = "if that lasts, run kagami transaction list " + messages.C
 
 // DescribeOwnOffsets names the groups that keep offsets which only the target has.
 func DescribeOwnOffsets(groups []string) string {
-	return "these groups have offsets that only the target knows, " +
-		"and may skip work whose results are truncated there; " +
-		"check their offsets before you start them: " + messages.ListAtMost(groups, namesMax)
+	return "these groups have offsets that only the target knows, and may skip work whose results are truncated " +
+		"there; check their offsets before you start them: " + messages.ListAtMost(groups, namesMax)
 }
 
 func (j *judge) groupsThat(match func(Group) bool) (names []string) {

@@ -165,8 +165,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindMissingListeners, level: Risk,
 		meaning: "The target has listeners that the guest lacks, so some admin calls of librdkafka, sarama and " +
-			"kafkajs fail. Add them to `guest.client.listeners`. Producers and consumers are not " +
-			"affected.",
+			"kafkajs fail. Add them to `guest.client.listeners`. Producers and consumers are not affected.",
 	},
 	{
 		kind: KindSharedListener, level: Risk,
@@ -207,9 +206,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindLeftLocked, level: Risk,
-		meaning: "An aborted return left topics locked, and the new one does not include them. Save their " +
-			"original configs from `kagami target status`, because the new return replaces that " +
-			"report.",
+		meaning: "An aborted return left topics locked, and the new one does not include them. Save their original " +
+			"configs from `kagami target status`, because the new return replaces that report.",
 	},
 	{
 		kind: KindCopiedAgain, level: Note,

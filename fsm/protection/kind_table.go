@@ -26,15 +26,13 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindConflict, check: CheckTopics, severity: risk, traits: notCopied | retirable,
-		meaning: "A different topic on this cluster has the name of a source topic. " +
-			"If that topic belongs to another mirror, the finding " +
-			"names the mirror.",
+		meaning: "A different topic on this cluster has the name of a source topic. If that topic belongs to another " +
+			"mirror, the finding names the mirror.",
 	},
 	{
 		kind: KindOtherMirror, check: CheckTopics, severity: riskOrNote, waivable: true, traits: retirable,
 		meaning: "A selected topic belongs to another mirror of the same source, and fails over only with that " +
-			"mirror. This is a risk if " +
-			"the topic is stopped in that mirror.",
+			"mirror. This is a risk if the topic is stopped in that mirror.",
 	},
 	{
 		kind: KindNotStarted, check: CheckTopics, severity: riskOrNote, traits: notCopied | retirable,
@@ -47,15 +45,13 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindDeleted, check: CheckTopics, severity: risk, traits: cause | retirable,
-		meaning: "The source no longer has a mirrored topic. " +
-			"This kind also reports a copy whose removal waits, because " +
-			"the guest may not delete it on the target.",
+		meaning: "The source no longer has a mirrored topic. This kind also reports a copy whose removal waits, " +
+			"because the guest may not delete it on the target.",
 	},
 	{
 		kind: KindRecreated, check: CheckTopics, severity: risk, traits: notCopied | cause | retirable | affectsWork,
-		meaning: "The source has a new topic with the name of a mirrored one. The new topic is not mirrored, " +
-			"so groups that write to it " +
-			"may skip work after a failover.",
+		meaning: "The source has a new topic with the name of a mirrored one. The new topic is not mirrored, so " +
+			"groups that write to it may skip work after a failover.",
 	},
 	{
 		kind: KindDenied, check: CheckTopics, severity: risk, traits: notCopied | retirable,
@@ -63,15 +59,13 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTopicsHidden, check: CheckTopics, severity: risk, waivable: true,
-		meaning: "The source may hide selected topics from the mirror's user. " +
-			"That user has no ACL that covers an include pattern, and may " +
-			"not list the source's logs.",
+		meaning: "The source may hide selected topics from the mirror's user. That user has no ACL that covers an " +
+			"include pattern, and may not list the source's logs.",
 	},
 	{
 		kind: KindMissing, check: CheckTopics, severity: riskOrNote, waivable: true,
-		meaning: "The include list names a topic that neither cluster has. " +
-			"This is a note if the source has no other topic that the name " +
-			"could be a mistake for.",
+		meaning: "The include list names a topic that neither cluster has. This is a note if the source has no other " +
+			"topic that the name could be a mistake for.",
 	},
 	{
 		kind: KindUnusedPattern, check: CheckTopics, severity: note,
@@ -131,9 +125,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetConflict, check: CheckTopics, severity: risk, traits: ofTarget | cause,
-		meaning: "The target has another topic with the name of a mirrored one, and gets no group offsets " +
-			"until that is " +
-			"[replaced](../design/reversal.md#replacing-a-topic).",
+		meaning: "The target has another topic with the name of a mirrored one, and gets no group offsets until that " +
+			"is [replaced](../design/reversal.md#replacing-a-topic).",
 	},
 	{
 		kind: KindSourceLocked, check: CheckSettings, severity: risk, waivable: true,
@@ -143,8 +136,8 @@ var kindTable = []kindInfo{
 	{
 		kind: KindLocalNamesake, check: CheckTopics, severity: note,
 		meaning: "A topic was created on this cluster with the name of a source topic that matches the pattern of an " +
-			"earlier stop. " +
-			"It may have been [deleted and created again](../how-to/return.md#topics-that-were-deleted-meanwhile).",
+			"earlier stop. It may have been [deleted and created " +
+			"again](../how-to/return.md#topics-that-were-deleted-meanwhile).",
 	},
 	{
 		kind: KindLateTopics, check: CheckTopics, severity: riskOrNote, waivable: true,
@@ -161,9 +154,8 @@ var kindTable = []kindInfo{
 	{
 		kind: kindNone, check: CheckRecords, severity: riskOrNote,
 		meaning: "A result without a kind gives a reason for the mirror's [status](#situations-and-checks) that no " +
-			"other result explains, " +
-			"such as a paused partition or a coordinator that does not respond. " +
-			"Only `kagami check` shows it in this form.",
+			"other result explains, such as a paused partition or a coordinator that does not respond. Only `kagami " +
+			"check` shows it in this form.",
 	},
 	{
 		kind: KindSourceDown, check: CheckRecords, severity: risk, traits: outage | cause,
@@ -219,8 +211,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindSyncRefused, check: CheckRecords, severity: risk, waivable: true,
 		meaning: "A [limit](limits.md#objects) of this cluster keeps configs, group offsets or ACLs from being " +
-			"copied. The finding says " +
-			"which sync is affected.",
+			"copied. The finding says which sync is affected.",
 	},
 	{
 		kind: KindDamaged, check: CheckRecords, severity: risk, traits: cause,
@@ -230,22 +221,19 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindRecopying, check: CheckRecords, severity: note, traits: affectsWork,
-		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), " +
-			"and a failover would restore its " +
-			"earlier records from the quarantine. The console and the metrics do not list this kind.",
+		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), and a failover " +
+			"would restore its earlier records from the quarantine. The console and the metrics do not list this kind.",
 	},
 	{
 		kind: KindReplaced, check: CheckRecords, severity: risk, traits: notCopied | retirable,
-		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), " +
-			"and a failover could not restore " +
-			"all of its earlier records. The console and the metrics do not list this kind.",
+		meaning: "A log is [being copied again](../design/quarantine.md#a-log-that-is-copied-again), and a failover " +
+			"could not restore all of its earlier records. The console and the metrics do not list this kind.",
 	},
 	{
 		kind: KindRecordsMissing, check: CheckRecords, severity: risk, waivable: true,
-		meaning: "This cluster, or an in-sync broker of the target, " +
-			"[lacks records](../how-to/troubleshoot.md#the-standby-lacks-older-records) " +
-			"that the source still has and that have not expired there. This risk blocks a switchover, " +
-			"but not a failover.",
+		meaning: "This cluster, or an in-sync broker of the target, [lacks " +
+			"records](../how-to/troubleshoot.md#the-standby-lacks-older-records) that the source still has and that " +
+			"have not expired there. This risk blocks a switchover, but not a failover.",
 	},
 	{
 		kind: KindLeftOut, check: CheckRecords, severity: note,
@@ -259,8 +247,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindEarlyRemoval, check: CheckRecords, severity: risk, waivable: true,
 		meaning: "The source has [removed more than half of a topic](../design/rewind.md#early-removals) within ten " +
-			"minutes, before the " +
-			"records had expired.",
+			"minutes, before the records had expired.",
 	},
 	{
 		kind: KindRewind, check: CheckRecords, severity: note, traits: informs,
@@ -268,22 +255,19 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindRewindShort, check: CheckRecords, severity: riskOrNote, waivable: true,
-		meaning: "The rewind window has shrunk for lack of disk space, or no restore point can be stored. " +
-			"This is a note if the mirror has " +
-			"no rewind window, or if the window of some topics has not begun or reaches less far back than that " +
-			"of the others.",
+		meaning: "The rewind window has shrunk for lack of disk space, or no restore point can be stored. This is a " +
+			"note if the mirror has no rewind window, or if the window of some topics has not begun or reaches less " +
+			"far back than that of the others.",
 	},
 	{
 		kind: KindQuarantined, check: CheckRecords, severity: note,
 		meaning: "Quarantine entries [may be the only copy](../design/quarantine.md#the-only-copy) of their records. " +
-			"The note says " +
-			"when the first one expires.",
+			"The note says when the first one expires.",
 	},
 	{
 		kind: KindQuarantineCopies, check: CheckRecords, severity: note,
 		meaning: "A node has yet to [fetch quarantine entries](../design/quarantine.md#lost-copies) that are never " +
-			"evicted, for " +
-			"example because its disk was replaced.",
+			"evicted, for example because its disk was replaced.",
 	},
 	{
 		kind: KindMirrorsFile, check: CheckRecords, severity: note,
@@ -301,9 +285,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetAdopting, check: CheckRecords, severity: note, traits: ofTarget,
-		meaning: "The target is [adopting](../design/reversal.md#adopting-a-topic) topics that it had before. " +
-			"The notes say which " +
-			"cluster has the usable copy, and which topics hold back the others.",
+		meaning: "The target is [adopting](../design/reversal.md#adopting-a-topic) topics that it had before. The " +
+			"notes say which cluster has the usable copy, and which topics hold back the others.",
 	},
 	{
 		kind: KindTargetLoginFails, check: CheckRecords, severity: risk, traits: ofTarget,
@@ -327,9 +310,8 @@ var kindTable = []kindInfo{
 	{
 		kind: KindTargetStalled, check: CheckRecords, severity: risk, traits: ofTarget | cause,
 		meaning: "Kagami has not been able to feed topics to the target for 15 s, or the target is more than " +
-			"`kagami.ready.max.lag.ms` " +
-			"behind Kagami. This kind also reports a target that the mirrors file declares but that has " +
-			"not been added.",
+			"`kagami.ready.max.lag.ms` behind Kagami. This kind also reports a target that the mirrors file declares " +
+			"but that has not been added.",
 	},
 	{
 		kind: KindTargetISR, check: CheckRecords, severity: risk, waivable: true, traits: ofTarget,
@@ -337,9 +319,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetReplicas, check: CheckRecords, severity: note, traits: ofTarget,
-		meaning: "A partition has too few replicas on the target, or one on a broker that is unregistered " +
-			"or cordoned. " +
-			"A handover finishes nevertheless, and the partition then needs a reassignment.",
+		meaning: "A partition has too few replicas on the target, or one on a broker that is unregistered or " +
+			"cordoned. A handover finishes nevertheless, and the partition then needs a reassignment.",
 	},
 	{
 		kind: KindTargetOutOfSync, check: CheckRecords, severity: note, traits: ofTarget,
@@ -353,17 +334,15 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetGuest, check: CheckRecords, severity: riskOrNote, waivable: true, traits: ofTarget,
-		meaning: "The target has assigned partitions of other topics to the guest, and the guest cannot give " +
-			"them back. Or " +
-			"its inter-broker listener has changed. As a note, this kind means that the target keeps unregistering " +
-			"the guest, or has an untested version.",
+		meaning: "The target has assigned partitions of other topics to the guest, and the guest cannot give them " +
+			"back. Or its inter-broker listener has changed. As a note, this kind means that the target keeps " +
+			"unregistering the guest, or has an untested version.",
 	},
 
 	{
 		kind: KindOffsetsAge, check: CheckOffsets, severity: riskOrNote,
-		meaning: "Group offsets were last copied more than two minutes ago. " +
-			"This is a note while they are not known to be current yet. " +
-			"Only `kagami check` shows this kind; elsewhere it is the reason for the status.",
+		meaning: "Group offsets were last copied more than two minutes ago. This is a note while they are not known " +
+			"to be current yet. Only `kagami check` shows this kind; elsewhere it is the reason for the status.",
 	},
 	{
 		kind: KindGroupsDenied, check: CheckOffsets, severity: risk,
@@ -371,27 +350,23 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindGroupsHidden, check: CheckOffsets, severity: risk, waivable: true,
-		meaning: "The source may hide selected groups from the mirror's user. " +
-			"That user may describe neither the cluster nor all the names " +
-			"that a pattern in `mirror.groups.include` matches.",
+		meaning: "The source may hide selected groups from the mirror's user. That user may describe neither the " +
+			"cluster nor all the names that a pattern in `mirror.groups.include` matches.",
 	},
 	{
 		kind: KindGroupsStreams, check: CheckOffsets, severity: riskOrNote, waivable: true,
 		meaning: "Groups use `group.protocol=streams`, and their applications need `group.protocol=classic` on this " +
-			"cluster. This is a " +
-			"note if the groups have no offset in the mirror's topics.",
+			"cluster. This is a note if the groups have no offset in the mirror's topics.",
 	},
 	{
 		kind: KindLiveGroup, check: CheckOffsets, severity: riskOrNote, waivable: true, traits: affectsWork,
 		meaning: "A group has members on this cluster, so its offsets are neither copied nor reset by a rollback. " +
-			"This is a note if the " +
-			"group has no members on the source.",
+			"This is a note if the group has no members on the source.",
 	},
 	{
 		kind: KindFirstOffsets, check: CheckOffsets, severity: riskOrNote, waivable: true, traits: affectsWork,
 		meaning: "Groups have no offset in a partition on this cluster yet, because their first offset waits until " +
-			"the results of that " +
-			"work have been copied. This is a note for the first minute.",
+			"the results of that work have been copied. This is a note for the first minute.",
 	},
 	{
 		kind: KindOffsetsPending, check: CheckOffsets, severity: note, traits: affectsWork,
@@ -400,8 +375,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindNewerOffsets, check: CheckOffsets, severity: note,
 		meaning: "Groups would repeat their latest work after a failover, because the results of that work may not " +
-			"have been copied. " +
-			"`kagami failover --latest` makes them skip that work instead.",
+			"have been copied. `kagami failover --latest` makes them skip that work instead.",
 	},
 	{
 		kind: KindProgressHeld, check: CheckOffsets, severity: note, traits: holdsMirror,
@@ -412,31 +386,25 @@ var kindTable = []kindInfo{
 	{
 		kind: KindProgressAhead, check: CheckOffsets, severity: riskOrNote, waivable: true, traits: affectsWork,
 		meaning: "A partition or a consistent point was behind for five minutes, and Kagami has stopped holding back " +
-			"progress for it, so " +
-			"applications may skip work after a failover. The finding about a consistent point becomes a note once " +
-			"the topics are " +
-			"stopped.",
+			"progress for it, so applications may skip work after a failover. The finding about a consistent point " +
+			"becomes a note once the topics are stopped.",
 	},
 	{
 		kind: KindBelowStart, check: CheckOffsets, severity: risk, waivable: true, traits: affectsWork,
-		meaning: "A group has yet to consume records that only the source has. The cause is the start position, " +
-			"a shorter retention on " +
-			"this cluster, or a purge on this cluster before a failback.",
+		meaning: "A group has yet to consume records that only the source has. The cause is the start position, a " +
+			"shorter retention on this cluster, or a purge on this cluster before a failback.",
 	},
 	{
 		kind: KindTargetGroups, check: CheckOffsets, severity: risk, waivable: true, traits: ofTarget,
-		meaning: "The offsets of groups are not copied to the target, because the groups have members there, " +
-			"or because the guest's user " +
-			"lacks READ on them. Or groups have offsets in an open transaction there, which keeps their consumers " +
-			"from starting. " +
-			"Or they are share groups, which the target has not enabled.",
+		meaning: "The offsets of groups are not copied to the target, because the groups have members there, or " +
+			"because the guest's user lacks READ on them. Or groups have offsets in an open transaction there, which " +
+			"keeps their consumers from starting. Or they are share groups, which the target has not enabled.",
 	},
 	{
 		kind: KindTargetOwnOffsets, check: CheckOffsets, severity: riskOrNote, waivable: true,
 		traits: ofTarget | affectsWork,
-		meaning: "Groups have offsets in adopted topics on the target that the source lacks, " +
-			"so they may skip work there. This is a " +
-			"risk if the adoption has removed records that no failover explains, as after a rewind.",
+		meaning: "Groups have offsets in adopted topics on the target that the source lacks, so they may skip work " +
+			"there. This is a risk if the adoption has removed records that no failover explains, as after a rewind.",
 	},
 	{
 		kind: KindTargetMembers, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,
@@ -465,11 +433,9 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindInexact, check: CheckTransactions, severity: riskOrNote, waivable: true, traits: affectsWork,
-		meaning: "A rollback would not give an exactly-once application exact results. " +
-			"This is a risk if the application uses a group that " +
-			"is not mirrored. It is a note in the other cases, for example if one of the application's topics is not " +
-			"mirrored, or if " +
-			"the consistent point does not have its offsets yet.",
+		meaning: "A rollback would not give an exactly-once application exact results. This is a risk if the " +
+			"application uses a group that is not mirrored. It is a note in the other cases, for example if one of " +
+			"the application's topics is not mirrored, or if the consistent point does not have its offsets yet.",
 	},
 	{
 		kind: KindTransactionsUnreadable, check: CheckTransactions, severity: note,
@@ -542,16 +508,15 @@ var kindTable = []kindInfo{
 	{
 		kind: KindACLDenied, check: CheckACLs, severity: risk, waivable: true,
 		meaning: "An ACL denies `User:*` reading or writing a mirrored topic, or the use of all groups or " +
-			"transactional IDs. This risk " +
-			"does not block a switchover, so you can use such an ACL to keep applications away from the source.",
+			"transactional IDs. This risk does not block a switchover, so you can use such an ACL to keep " +
+			"applications away from the source.",
 	},
 	{
 		kind: KindACLStandbyDenies, check: CheckACLs, severity: riskOrNote, waivable: true,
 		meaning: "This cluster, or the mirror's target, has [a DENY ACL of its " +
-			"own](../design/metadata-sync.md#the-standbys-own-denials) " +
-			"that takes away access which the source allows. This risk blocks a switchover, but not a failover. " +
-			"It is a note if " +
-			"nothing suggests that the denied user or host runs an application.",
+			"own](../design/metadata-sync.md#the-standbys-own-denials) that takes away access which the source " +
+			"allows. This risk blocks a switchover, but not a failover. It is a note if nothing suggests that the " +
+			"denied user or host runs an application.",
 	},
 	{
 		kind: KindACLBlocked, check: CheckACLs, severity: risk, waivable: true,
@@ -565,9 +530,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindACLUnsynced, check: CheckACLs, severity: risk, waivable: true,
-		meaning: "The sync of ACLs has been failing for two minutes. If the source also mirrors this cluster, " +
-			"this kind can instead mean " +
-			"that the source has not followed the deletion of an ACL for two minutes.",
+		meaning: "The sync of ACLs has been failing for two minutes. If the source also mirrors this cluster, this " +
+			"kind can instead mean that the source has not followed the deletion of an ACL for two minutes.",
 	},
 	{
 		kind: KindACLUnreadable, check: CheckACLs, severity: note,
@@ -589,19 +553,17 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindACLWithheld, check: CheckACLs, severity: note,
-		meaning: "Copied ACLs have [grants that do not apply on this cluster](security.md#copied-acls). " +
-			"On a target, grants of DELETE and " +
-			"ALTER_CONFIGS on topics do apply, because a promotion could not add them later, and the note names the " +
-			"users that have " +
-			"them. The note leaves out Kagami's own users and those in `mirror.users.exclude`.",
+		meaning: "Copied ACLs have [grants that do not apply on this cluster](security.md#copied-acls). On a target, " +
+			"grants of DELETE and ALTER_CONFIGS on topics do apply, because a promotion could not add them later, " +
+			"and the note names the users that have them. The note leaves out Kagami's own users and those in " +
+			"`mirror.users.exclude`.",
 	},
 	{
 		kind: KindTargetAccess, check: CheckACLs, severity: riskOrNote, waivable: true, traits: ofTarget,
-		meaning: "ACLs, quotas or group configs cannot be copied to the target, a copied grant was deleted there, " +
-			"or an application needs " +
-			"a grant that is [withheld](target.md#share-c-with-other-users). " +
-			"The notes of this kind name whatever else is withheld, " +
-			"grants that only the target has, and a target that has no authorizer.",
+		meaning: "ACLs, quotas or group configs cannot be copied to the target, a copied grant was deleted there, or " +
+			"an application needs a grant that is [withheld](target.md#share-c-with-other-users). The notes of this " +
+			"kind name whatever else is withheld, grants that only the target has, and a target that has no " +
+			"authorizer.",
 	},
 
 	{
@@ -617,8 +579,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindConfigsDiffer, check: CheckSettings, severity: note, traits: informs,
 		meaning: "A [topic config that is not copied](../design/metadata-sync.md#topic-configs) would have another " +
-			"value after a " +
-			"failover than it has on the source.",
+			"value after a failover than it has on the source.",
 	},
 	{
 		kind: KindAutoCreate, check: CheckSettings, severity: note,

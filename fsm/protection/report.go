@@ -391,8 +391,7 @@ func RetirePatterns(findings []Finding) string {
 
 // MissingEntries returns the text of a [KindQuarantineCopies] finding, which "kagami cluster wait" prints too.
 func MissingEntries(node messages.NodeID, entries int) string {
-	return fmt.Sprintf("node %d lacks its replica of %s, so replace no other disk until it has caught up; "+
-		"if this lasts, see its log, or save the records with kagami quarantine export and then use kagami "+
-		"quarantine drop",
+	return fmt.Sprintf("node %d lacks its replica of %s, so replace no other disk until it has caught up; if this "+
+		"lasts, see its log, or save the records with kagami quarantine export and then use kagami quarantine drop",
 		node, plural.Count(entries, "quarantine entry"))
 }

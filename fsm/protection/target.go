@@ -77,10 +77,9 @@ func (t *Target) IsStuck() bool { return t.Fed() && len(t.Stuck) > 0 }
 func (t *Target) Obstacle() string {
 	if len(t.Adopting) > 0 {
 		return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Adopting) +
-			" before this cluster has had a complete copy from the source. " +
-			"It still has its earlier records and group offsets; to continue there with those, " +
-			"which gives up the source's later writes, " +
-			"run kagami target remove, and then kagami target promote --accept-data-loss"
+			" before this cluster has had a complete copy from the source. It still has its earlier records and " +
+			"group offsets; to continue there with those, which gives up the source's later writes, run kagami " +
+			"target remove, and then kagami target promote --accept-data-loss"
 	}
 	return "the target " + t.Address + " cannot take over " + messages.ShortList(t.Stuck) + ": " +
 		cmp.Or(t.Problem, "it has too few in-sync replicas; if its brokers stay down, "+

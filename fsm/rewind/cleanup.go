@@ -136,8 +136,7 @@ func (p *Planner) describeExpiry(name string, changes map[string]string) string 
 	if !expires || !hadRecords || p.now.EndedAt-p.Point.At < retention/2 {
 		return ""
 	}
-	return fmt.Sprintf("its retention of %s applies again after the rewind, and deletes the records that are "+
-		"older by then; "+
-		"to keep them, first add %s to %s and raise it on this cluster",
+	return fmt.Sprintf("its retention of %s applies again after the rewind, and deletes the records that are older "+
+		"by then; to keep them, first add %s to %s and raise it on this cluster",
 		timefmt.Millis(retention), config.RetentionMs, config.MirrorTopicPropertiesExclude)
 }

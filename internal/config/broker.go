@@ -177,9 +177,8 @@ func brokerNodeDefs() []Def {
 		},
 		{
 			Name: "unstable.api.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
-			Doc: "Enables KIP-1279's Fetch v19 and CreateTopics v8. " +
-				"Apache Kafka may give these versions another meaning, which would break newer clients. " +
-				"Mirroring works without them.",
+			Doc: "Enables KIP-1279's Fetch v19 and CreateTopics v8. Apache Kafka may give these versions another " +
+				"meaning, which would break newer clients. Mirroring works without them.",
 		},
 		{
 			Name: "unstable.feature.versions.enable", Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,
@@ -204,9 +203,8 @@ func brokerNetDefs() []Def {
 		{
 			Name: QueuedResponseBytes, Type: TypeLong, Default: new("268435456"), Change: ChangeRestart,
 			check: atLeast(-1),
-			Doc: "Memory for responses waiting to be sent, shared by all connections. " +
-				"The records of a Fetch response do not count, because they are sent directly from disk. " +
-				"-1 means no limit.",
+			Doc: "Memory for responses waiting to be sent, shared by all connections. The records of a Fetch " +
+				"response do not count, because they are sent directly from disk. -1 means no limit.",
 		},
 		{
 			Name: PartitionsMax, Type: TypeInt, Default: new("80000"), check: atLeast(1),
@@ -251,10 +249,9 @@ func brokerNetDefs() []Def {
 			Doc: "Maximum number of incremental fetch sessions that this node keeps.",
 		},
 		{Name: AutoCreateTopics, Type: TypeBoolean, Default: new("false"),
-			Doc: "Whether to create a missing topic when an authorized client requests it. " +
-				"A name that a mirror selects is not created, unless all of that mirror's topics are stopped. " +
-				"Unlike in Kafka, this is off by default, because a topic that is created by accident blocks a later " +
-				"mirror of that name."},
+			Doc: "Whether to create a missing topic when an authorized client requests it. A name that a mirror " +
+				"selects is not created, unless all of that mirror's topics are stopped. Unlike in Kafka, this is " +
+				"off by default, because a topic that is created by accident blocks a later mirror of that name."},
 		{
 			Name: "producer.id.expiration.ms", Type: TypeInt, Default: new("86400000"), Change: ChangeRestart,
 			check: atLeast(1), Doc: "Time after which a partition discards the state of an idle producer.",
@@ -320,9 +317,8 @@ func brokerLogDefs() []Def {
 		},
 		{
 			Name: DefaultReplicationFactor, Type: TypeInt, Default: new("1"), check: between(1, 32767),
-			Doc: "Replication factor for mirror topics, and for other topics that are created without one. " +
-				"With cluster.peers or nats.url, the default is 3. " +
-				"In a smaller cluster, a topic gets one replica per node.",
+			Doc: "Replication factor for mirror topics, and for other topics that are created without one. With " +
+				"cluster.peers or nats.url, the default is 3. In a smaller cluster, a topic gets one replica per node.",
 		},
 		{
 			Name: ReplicaLagMax, Type: TypeLong, Default: new("30000"), check: atLeast(1),
@@ -641,10 +637,9 @@ func brokerKagamiDefs() []Def {
 			Name: FetchWindowBytes, Type: TypeInt, Default: new("33554432"), Change: ChangeRestart,
 			check: between(0, 268435456),
 			Doc: "Size to which mirror fetches may grow, beyond replica.fetch.response.max.bytes and " +
-				"replica.fetch.max.bytes, to fill a high-latency link. " +
-				"They grow when responses take at least 10 ms to begin and that wait dominates the fetch time. " +
-				"A fetcher with several lagging partitions then also keeps two requests in flight. " +
-				"Throttled partitions are excluded. 0 disables both.",
+				"replica.fetch.max.bytes, to fill a high-latency link. They grow when responses take at least 10 ms " +
+				"to begin and that wait dominates the fetch time. A fetcher with several lagging partitions then " +
+				"also keeps two requests in flight. Throttled partitions are excluded. 0 disables both.",
 		},
 		{
 			Name: ReadyMaxLagRecords, Type: TypeLong, Default: new("10000"), check: atLeast(0),

@@ -165,9 +165,8 @@ func mirrorConnectionDefs() []Def {
 			Name: SASLJAAS, Type: TypePassword,
 			Doc: "One JAAS entry with the credentials for the source. PLAIN and SCRAM need username and password. " +
 				"OAUTHBEARER needs clientId and clientSecret, and accepts scope, extension_NAME and ssl.* options " +
-				"for the token endpoint. GSSAPI needs useKeyTab=true, keyTab and principal. " +
-				"AWS_MSK_IAM accepts awsProfileName, awsRoleArn, awsRoleSessionName, " +
-				"awsRoleExternalId and awsStsRegion.",
+				"for the token endpoint. GSSAPI needs useKeyTab=true, keyTab and principal. AWS_MSK_IAM accepts " +
+				"awsProfileName, awsRoleArn, awsRoleSessionName, awsRoleExternalId and awsStsRegion.",
 		},
 		{
 			Name: "sasl.oauthbearer.token.endpoint.url", Type: TypeString,
@@ -275,20 +274,18 @@ func mirrorFilterDefs() []Def {
 				"as rules of the form resourceType;resourceName;operation;permissionType;principal. " +
 				"Omitted trailing parts match anything. An empty list copies no ACLs."},
 		{Name: MirrorACLBlockedBy, Type: TypeString, Change: ChangeNever,
-			Doc: "The user without ALTER on the cluster who chose the source or what is imported from it. " +
-				"No ACLs, quotas, group configs or users are copied until a user with that permission sets " +
-				"mirror.acl.include."},
+			Doc: "The user without ALTER on the cluster who chose the source or what is imported from it. No ACLs, " +
+				"quotas, group configs or users are copied until a user with that permission sets mirror.acl.include."},
 		{Name: MirrorTopicPropertiesExclude, Type: TypeList,
 			Default: new(
 				"follower.replication.throttled.replicas,leader.replication.throttled.replicas,message.timestamp.difference.max.ms," +
 					"log.message.timestamp.before.max.ms,log.message.timestamp.after.max.ms,message.timestamp.type," +
 					"unclean.leader.election.enable,min.insync.replicas,mirror.name",
 			),
-			Doc: "Topic configs that are not copied from the source. Regardless of this list, " +
-				"min.insync.replicas and mirror.* configs are never copied, and a stop sets the source's " +
-				"message.timestamp.* values unless you have set them on the mirror topic. " +
-				"An excluded retention.ms or retention.bytes takes the mirror topic's value on the target too, " +
-				"and may delete records there that the source keeps."},
+			Doc: "Topic configs that are not copied from the source. Regardless of this list, min.insync.replicas " +
+				"and mirror.* configs are never copied, and a stop sets the source's message.timestamp.* values " +
+				"unless you have set them on the mirror topic. An excluded retention.ms or retention.bytes takes the " +
+				"mirror topic's value on the target too, and may delete records there that the source keeps."},
 		{Name: MirrorLogStartFollow, Type: TypeBoolean, Default: new("true"),
 			Doc: "Whether to delete records when the source deletes them. If false, only local retention applies, " +
 				"and reductions of the source's retention are not copied."},
@@ -304,10 +301,9 @@ func mirrorFilterDefs() []Def {
 				"to. While mirrored topics have transactions, this reads everything that the source writes to " +
 				"__transaction_state and __consumer_offsets."},
 		{Name: MirrorOffsetJumpTopics, Type: TypeList, Default: new(""), check: jumpRuleList(),
-			Doc: "Overrides which topics get an offset jump from kagami failover. " +
-				"The first pattern that matches a topic decides: it gets one, or none if the pattern begins with an " +
-				"exclamation mark. Other topics get one unless they are compacted, or have one partition and " +
-				"unlimited retention."},
+			Doc: "Overrides which topics get an offset jump from kagami failover. The first pattern that matches a " +
+				"topic decides: it gets one, or none if the pattern begins with an exclamation mark. Other topics " +
+				"get one unless they are compacted, or have one partition and unlimited retention."},
 		{Name: MirrorStartPosition, Type: TypeString, Default: new(StartEarliest), check: startPosition(),
 			Doc: "Where the copy of a partition begins. It applies only to the partitions of the mirror's first " +
 				"start. Compacted topics, and topics and partitions that are added later, are copied whole."},
@@ -330,9 +326,8 @@ func mirrorFilterDefs() []Def {
 				"They are used only while no address in bootstrap.servers responds. " +
 				"It is cleared when a connection setting or mirror.source.cluster.id changes."},
 		{Name: MirrorSourceClusterID, Type: TypeString,
-			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. " +
-				"Set it to accept a cluster that was rebuilt at the same address. " +
-				"It is cleared when a connection setting changes."},
+			Doc: "ID of the source cluster, recorded on first contact to detect a replaced source. Set it to accept " +
+				"a cluster that was rebuilt at the same address. It is cleared when a connection setting changes."},
 	}
 }
 

@@ -145,7 +145,7 @@ func CheckNoProviderReference(key, value string) error {
 	if !providerReference.MatchString(value) {
 		return nil
 	}
-	return fmt.Errorf("%w: %s: the value refers to a config provider, which Kagami does not resolve; "+
-		"write the value itself, "+
-		"or let a mirrors file read the whole secret with {file: PATH} or {env: NAME}", messages.ErrInvalidConfig, key)
+	return fmt.Errorf("%w: %s: the value refers to a config provider, which Kagami does not resolve; write the value "+
+		"itself, or let a mirrors file read the whole secret with {file: PATH} or {env: "+
+		"NAME}", messages.ErrInvalidConfig, key)
 }

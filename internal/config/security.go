@@ -224,9 +224,8 @@ func brokerAccessDefs() []Def {
 			Name: AdminProtocol, Type: TypeString, Default: new("PLAINTEXT"), Change: ChangeRestart,
 			check: oneOf("PLAINTEXT", "SSL"),
 			Doc: "Whether the admin server uses HTTP (PLAINTEXT) or HTTPS (SSL). HTTPS uses the ssl.* settings, " +
-				"which can be overridden with the prefix `kagami.admin.`. " +
-				"Client certificates are required only with `kagami.admin.ssl.client.auth=required`, " +
-				"and never for /healthz and /readyz.",
+				"which can be overridden with the prefix `kagami.admin.`. Client certificates are required only with " +
+				"`kagami.admin.ssl.client.auth=required`, and never for /healthz and /readyz.",
 		},
 		{
 			Name: AdminAllowClear, Type: TypeBoolean, Default: new("false"), Change: ChangeRestart,

@@ -82,10 +82,9 @@ func topicLogDefs() []Def {
 			Doc:   "If 1, every append is synced to disk before it is acknowledged. Other values have no effect."},
 		{Name: FlushMs, Type: TypeLong, Default: new("1000"), Synonyms: synonyms("log.flush.interval.ms"),
 			check: atLeast(0),
-			Doc: "If 0, every append is synced to disk before it is acknowledged. " +
-				"With any other value, the log is synced at the node's log.flush.interval.ms. " +
-				"If that is not set, a cluster of several nodes syncs it at each checkpoint, " +
-				"because its journal holds the writes until then."},
+			Doc: "If 0, every append is synced to disk before it is acknowledged. With any other value, the log is " +
+				"synced at the node's log.flush.interval.ms. If that is not set, a cluster of several nodes syncs it " +
+				"at each checkpoint, because its journal holds the writes until then."},
 		{Name: IndexIntervalBytes, Type: TypeInt, Default: new("4096"), Synonyms: synonyms("log.index.interval.bytes"),
 			check: atLeast(0),
 			Doc:   "Amount of log data between two entries of the offset index."},
@@ -228,9 +227,8 @@ func topicMirrorDefs() []Def {
 				"configs have been copied. If it remains after a failover, set cleanup.policy and the retention " +
 				"limits, then delete it."},
 		{Name: MirrorWriteFence, Type: TypeString,
-			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. " +
-				"kagami switchover sets it on the source. It is deleted when the topic starts or stops mirroring. " +
-				"Never copied from the source."},
+			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on " +
+				"the source. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 	}
 }
 

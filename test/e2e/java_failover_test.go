@@ -142,10 +142,9 @@ func (f *javaFailover) switchOver(w *fixture, name string, restart bool) int {
 	require.Len(w.t, written, writes)
 	records := f.awaitNewRecordsConsumed(w, j, writes)
 	lost := f.countLostRecords(w, name)
-	w.t.Logf("%s: stop called %v after the source died (including %v of client startup), STOPPED %v later; "+
-		"first accepted produce %v after the stop was called; the consumer read its first record of B %v after the "+
-		"kill, %v after the stop; "+
-		"lost %d of %d records acknowledged by A",
+	w.t.Logf("%s: stop called %v after the source died (including %v of client startup), STOPPED %v later; first "+
+		"accepted produce %v after the stop was called; the consumer read its first record of B %v after the kill, "+
+		"%v after the stop; lost %d of %d records acknowledged by A",
 		name, stop.Sub(f.killed).Round(time.Millisecond), refused[0].At.Sub(begun).Round(time.Millisecond),
 		stopped.Sub(stop).Round(time.Millisecond),
 		acked[0].At.Sub(stop).Round(time.Millisecond), records[0].At.Sub(f.killed).Round(time.Millisecond),

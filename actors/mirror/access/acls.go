@@ -242,9 +242,8 @@ func (s *Pass) reportEchoes(echoes []messages.ACL) {
 	for _, a := range echoes {
 		since[a] = cmp.Or(before[a], now)
 		if len(risks) == 0 && now.Sub(since[a]) >= echoPatience {
-			const text = " was deleted here, but the source's mirror of this cluster has not followed, " +
-				"so it is not copied back; " +
-				"repair that mirror, or create the ACL here if applications need it"
+			const text = " was deleted here, but the source's mirror of this cluster has not followed, so it is not " +
+				"copied back; repair that mirror, or create the ACL here if applications need it"
 			risks = append(risks, protection.Finding{
 				Kind:        protection.KindACLUnsynced,
 				Risk:        true,

@@ -211,9 +211,8 @@ func (j *judgement) userFindings() []protection.Finding {
 				"use on the source", "if they are needed, set their passwords here"))
 }
 
-const conflictFix = "If a name is the same application on both sources, set its password here, " +
-	"and the ACLs of both sources apply to it. " +
-	"If it logs in without SCRAM, create its ACLs here instead."
+const conflictFix = "If a name is the same application on both sources, set its password here, and the ACLs of both " +
+	"sources apply to it. If it logs in without SCRAM, create its ACLs here instead."
 
 // all returns the users with their mechanisms. u may be nil.
 func (u *sourceUsers) all() map[string][]messages.ScramMechanism {

@@ -107,9 +107,9 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 	return []protection.Finding{{
 		Kind: protection.KindFirstOffsets, Risk: now.Sub(oldest) > firstOffsetsPatience,
 		Groups: names[:min(len(names), heldGroupsShown)],
-		Text: "may skip work after a failover, because there is no offset here yet in some partitions, " +
-			"where consumers would start as auto.offset.reset says; " +
-			"let the mirror catch up, or use kagami group reset after the failover and before you start its consumers",
+		Text: "may skip work after a failover, because there is no offset here yet in some partitions, where " +
+			"consumers would start as auto.offset.reset says; let the mirror catch up, or use kagami group reset " +
+			"after the failover and before you start its consumers",
 	}}
 }
 
@@ -322,9 +322,8 @@ func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
 	var risk []protection.Finding
 	if len(groups) > 0 {
 		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)),
-			Text: "an offset lies below the start of the copy, so a failover would skip records that only the " +
-				"source has; " +
-				"wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
+			Text: "an offset lies below the start of the copy, so a failover would skip records that only the source " +
+				"has; wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
 	s.Findings.Set(string(kind), risk...)
 }

@@ -253,9 +253,8 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if held {
 		out = append(out, protection.Finding{
 			Kind: protection.KindProgressHeld, Topics: []string{h.holder.Topic}, Since: heldSince,
-			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, "+
-				"progress topics and purges %s; "+
-				"resume or recover it, or let it catch up", h.holder.Partition, limit),
+			Text: fmt.Sprintf("partition %d is behind the source and holds back group offsets, progress topics and "+
+				"purges %s; resume or recover it, or let it catch up", h.holder.Partition, limit),
 		})
 	}
 	if len(heldGroups) > 0 && (held || r.Err != nil) {

@@ -150,9 +150,8 @@ func TestMisplacedSecretsAreNotPrinted(t *testing.T) {
 		"kind: KafkaMirrorMaker2\nspec: *hunter2", "kind: KafkaMirrorMaker2\nspec: !!int hunter2",
 		"kind: x\n---\nhunter2",
 		"kind: KafkaMirrorMaker2\nspec:\n  target: {alias: b}\n  mirrors: [{sourceConnector: {}, source: {alias: " +
-			"a, bootstrapServers: 'a:1', " +
-			"config: {ssl.key.password: x,hunter2}, authentication: {type: plain, password: hunter2, passwordSecret: " +
-			"{password: hunter2}}}}]",
+			"a, bootstrapServers: 'a:1', config: {ssl.key.password: x,hunter2}, authentication: {type: plain, " +
+			"password: hunter2, passwordSecret: {password: hunter2}}}}]",
 	} {
 		text, err := Convert(strings.NewReader(input), "")
 		if err != nil {

@@ -85,7 +85,6 @@ func lastCopiesError(node messages.NodeID, entries []quarantineEntry) error {
 	}
 	return fmt.Errorf("node %d has the last copy of %s, which would be lost with it:\n%s"+
 		"Save what you need with \"kagami quarantine export\" or \"restore\", and then remove the entries with "+
-		"\"kagami quarantine drop\". "+
-		"Each takes --topic and --id. The entries also go away when they expire",
+		"\"kagami quarantine drop\". Each takes --topic and --id. The entries also go away when they expire",
 		node, plural.Count(len(entries), "quarantine entry"), &list)
 }
