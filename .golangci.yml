@@ -76,6 +76,10 @@ linters:
       # As with t.Run, this function is a test and not a helper.
       - source: virtual\.Run\(
         linters: [thelper]
+      # These functions only return a table of configs.
+      - source: ^func \w+\(\) \[\]Def
+        text: function-length
+        linters: [revive]
       - path: messages/wire/
         text: function-length
         linters: [revive]

@@ -452,9 +452,8 @@ func (n *Node) startMirroring(ctx context.Context) error {
 		ProgressFile: filepath.Join(n.cfg.DataDir, "mirror-progress"),
 		System:       n.system, Node: n.cfg.NodeID, Store: n.store, Replicas: n.replicas, Bus: n.bus,
 		Controller: n.controller, Disks: &n.disks, File: &n.mirrorsFile, Targets: &n.targets,
-		//nolint:forbidigo // the random source is injected here
 		Static: n.cfg.static, Secrets: n.cfg.secrets, Budget: fetch.NewBudget(n.cfg.limits.FetchBytes(n.cfg.static)),
-		Random: rand.Float64, Clock: n.clock, Log: n.log,
+		Random: rand.Float64, Clock: n.clock, Log: n.log, //nolint:forbidigo // the random source is injected here
 	}
 	if n.journal != nil {
 		cfg.AppendBytesMax = n.streams.AppendBytesMax()
