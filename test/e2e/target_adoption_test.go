@@ -22,8 +22,13 @@ type adoption struct {
 	in, out, table, group string
 }
 
-// The offsets of the group, and the ends of in and out, at the failover and afterwards on A.
-const atTheMove, onlyOnA = 100, 200
+const (
+	atTheMove = 100 // the end of in and out at the failover
+	onlyOnA   = 200 // their end on A afterwards, and the group's offset there
+	// groupAtTheMove is before the end. A group at the end moves over the offset jump, and may then keep any offset
+	// within the jump, such as onlyOnA, without skipping a record.
+	groupAtTheMove = 90
+)
 
 func TestAdoptionKeepsOneUsableCopy(t *testing.T) {
 	t.Parallel()
@@ -52,6 +57,7 @@ func failOverAndDiverge(fix *fixture, c *kafka.Cluster, prefix string) *adoption
 		fix.commitOffset(fix.a, w.group, w.in, int64(to))
 	}
 	work(0, atTheMove)
+	fix.commitOffset(fix.a, w.group, w.in, groupAtTheMove)
 	fix.produceToSource(w.table, Records{Count: 100, Keys: 10})
 	fix.createMirror("m")
 	w.toC = fix.addTarget(c, prefix)
@@ -127,7 +133,7 @@ func (w *adoption) loseSourceLate() {
 	require.Regexp(t, w.table+` +nothing: .* 1 \(`, toA.kagami(0, "reverse", "--yes", "--throttle", "1", toA.settings))
 	toA.awaitStatus("the usable copy is on this cluster")
 	toA.awaitOverride(w.table, config.SegmentMs, "1")
-	require.LessOrEqual(t, toA.committedOffset(a, w.group, w.in), int64(atTheMove))
+	require.LessOrEqual(t, toA.committedOffset(a, w.group, w.in), int64(groupAtTheMove))
 	require.EqualValues(t, 1, toA.quarantined(w.table, messages.RemovalTargetTail))
 	require.EqualValues(t, onlyOnA-atTheMove, toA.quarantined(w.out, messages.RemovalTargetTail))
 	require.EqualValues(t, atTheMove, toA.quarantined(w.out, messages.RemovalTargetRecopy))
