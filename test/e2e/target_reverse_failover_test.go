@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
@@ -82,8 +83,11 @@ func TestFailoverDuringAReversalUsesTheReplacedLogs(t *testing.T) {
 		got := len(fix.readAll(topic, kgo.ReadCommitted()))
 		require.Equal(t, want, got, topic)
 	}
-	offsets, err := fix.b.Admin.FetchOffsets(fix.ctx, group)
-	require.NoError(t, err)
+	var offsets kadm.OffsetResponses
+	testkit.Await(t, "a response", func() (err error) { // the client may still have a connection to the killed process
+		offsets, err = fix.b.Admin.FetchOffsets(fix.ctx, group)
+		return err
+	})
 	require.EqualValues(t, 150, offsets[in][0].At)
 	require.NoError(t, fix.nodes.AwaitReplicas(fix.ctx, fix.b, 3, in, out, progress))
 }
