@@ -130,13 +130,16 @@ func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) (
 // retry repeats a read for a while, because a bootstrap server, a coordinator or the active controller may have failed
 // too.
 func (p *promotion) retry(ctx context.Context, read func() error) error {
-	for deadline := p.Clock.Now().Add(guestPatience); ; {
-		err := read()
-		if err == nil || errors.Is(err, targets.ErrGroupDenied) || kraft.IsClusterDenied(err) ||
-			p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
+	// The patience begins after the first attempt. A request to a broker whose machine has vanished can take longer
+	// than all of it, and the target has fenced that broker by then.
+	err := read()
+	for deadline := p.Clock.Now().Add(guestPatience); err != nil; err = read() {
+		isDenied := errors.Is(err, targets.ErrGroupDenied) || kraft.IsClusterDenied(err)
+		if isDenied || p.Clock.Now().After(deadline) || p.Clock.Sleep(ctx, pollInterval) != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // plan finds out what must be changed, and asks for confirmation.
