@@ -76,7 +76,8 @@ func TestHandoverLeavesOutAnUnregisteredHost(t *testing.T) {
 	require.Regexp(t, "orders.*broker 3 of the target are missing", s.stored.Notes)
 }
 
-// repeatLostMoves follows the note about a reassignment that cannot complete, if the feed has given it.
+// repeatLostMoves follows the note about a reassignment that cannot complete, if the feed has given it. The feed
+// leaves that to the operator; see lostDestination.
 func (s *simulation) repeatLostMoves() {
 	for tp, p := range s.kafka.partitions {
 		isLost := slices.ContainsFunc(without(p.Adding, guestID), func(id int32) bool {

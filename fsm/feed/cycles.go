@@ -230,13 +230,26 @@ func (p cyclePass) surveyGroups() {
 		g.onTarget = map[string]targets.Group{}
 		g.readBackAt = now
 		g.mustLower = len(g.cuts) > 0
-		g.pending = slices.DeleteFunc(a.Pending, func(name string) bool { return a.Active[name] })
+		g.pending = a.pendingAfter(g.pending)
 		for _, group := range a.ReadBack {
 			if offsets, read := a.Offsets[group.Name]; read {
 				g.onTarget[group.Name] = targets.Group{Name: group.Name, Share: group.Share, Offsets: offsets}
 			}
 		}
 	})
+}
+
+// pendingAfter returns the groups without members that have offsets in an open transaction. Those of the earlier ones
+// that cannot be read stay among them, because a hanging transaction outlasts a change of its group's coordinator.
+func (a *SurveyGroups) pendingAfter(earlier []string) (pending []string) {
+	for _, g := range a.ReadBack {
+		_, isRead := a.Offsets[g.Name]
+		isPending := slices.Contains(a.Pending, g.Name) || (!isRead && slices.Contains(earlier, g.Name))
+		if isPending && !a.Active[g.Name] {
+			pending = append(pending, g.Name)
+		}
+	}
+	return pending
 }
 
 // covers reports whether the latest reading of the logs has current values for every partition of a sync cycle. An

@@ -307,3 +307,55 @@ func TestHandoverSurvivesAnUnregistrationAtAnyMoment(t *testing.T) {
 		s.await("writable", func() bool { return s.produce(input) })
 	}
 }
+
+func TestGroupThatCannotBeReadKeepsItsOpenTransaction(t *testing.T) {
+	s := fed(t)
+	s.groupIsPending = true
+	risk := s.awaitRisk(protection.KindTargetGroups)
+	s.groupIsLoading = true
+	s.run(2 * readBackInterval)
+	require.Contains(t, s.decision.Status.Findings, risk)
+
+	s.groupIsLoading = false
+	s.groupIsPending = false
+	s.run(2 * readBackInterval)
+	require.Empty(t, s.decision.Status.Findings)
+}
+
+func TestFailingComparisonDoesNotKeepOthersFromTheirTurn(t *testing.T) {
+	s := fed(t)
+	s.lose()
+	s.comparesOne = true
+	s.incomparable = input
+	s.restart()
+	s.work()
+	s.await("the other partition served", func() bool { return s.hasLocalLog(results) })
+	require.False(t, s.hasLocalLog(input))
+}
+
+func TestPrefixCheckThatIsCutShortJudgesNoOtherPartition(t *testing.T) {
+	s := fed(t)
+	epoch := s.kafka.partitions[results].LeaderEpoch
+	s.comparesOne = true
+	s.truncate(input, 0)
+	s.truncate(results, 0)
+	s.truncate(progress, 2)
+	s.workFor(3)
+	s.settle()
+	require.Equal(t, epoch, s.kafka.partitions[results].LeaderEpoch)
+}
+
+func TestIdleFeedStaysSteadyAndCompletesItsCycles(t *testing.T) {
+	s := fed(t)
+	s.run(problemAfter)
+	s.isIdle = true
+	for range 30 {
+		s.run(time.Second)
+		require.True(t, s.decision.Steady, "the feed would speed up again")
+		require.Empty(t, s.decision.Status.Findings)
+		require.WithinDuration(t, s.now, s.decision.Status.CycleAt, StalledAfter)
+	}
+	s.stop(input.Topic)
+	s.run(time.Second)
+	require.False(t, s.decision.Steady, "a handover ends the idle pace")
+}

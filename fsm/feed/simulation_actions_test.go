@@ -33,10 +33,16 @@ func (s *simulation) execute(action Action) (err error) {
 		for _, c := range a.Partitions {
 			c.Checked = true
 			c.Intact, c.Err = c.StillHas(s.localReader(c.Comparison), *c.Prefix)
+			if s.comparesOne {
+				break
+			}
 		}
 	case *Compare:
 		for _, c := range a.Partitions {
 			s.compare(c)
+			if s.comparesOne {
+				break
+			}
 		}
 	case *ReadGroups:
 		a.Synced = true
@@ -56,7 +62,7 @@ func (s *simulation) execute(action Action) (err error) {
 func (s *simulation) compare(c *HostComparison) {
 	for _, host := range c.Hosts {
 		found := Compared{Err: errUnreachable}
-		if !s.cutOff && s.kafka.brokers[host.Broker].Live() {
+		if !s.cutOff && s.kafka.brokers[host.Broker].Live() && host.TopicPartition != s.incomparable {
 			found = c.With(s.localReader(c.Comparison), s.kafka.log(host).committed())
 		}
 		c.Found = append(c.Found, found)
@@ -213,6 +219,12 @@ func (s *simulation) executeOnGroups(action Action) {
 		a.Theirs, a.Local = s.targetGroups(), s.localGroups(a.Topics)
 	case *SurveyGroups:
 		a.Active = map[string]bool{group: s.hasMembers}
+		if s.groupIsLoading {
+			break
+		}
+		if s.groupIsPending {
+			a.Pending = []string{group}
+		}
 		if offset, exists := k.offsets[input]; exists {
 			a.Offsets = map[string][]targets.GroupOffset{group: {{TopicPartition: input, Offset: offset}}}
 		}

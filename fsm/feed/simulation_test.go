@@ -89,6 +89,10 @@ type simulation struct {
 	// slow has the replicas that do not fetch. Without a TopicID, it stands for all topics of that name.
 	slow        map[targets.Replica]bool
 	failureRate float64 // of actions
+	// comparesOne means that an action has time for only its first comparison. Those of incomparable fail.
+	comparesOne  bool
+	incomparable messages.TopicPartition
+	isIdle       bool // the feed decides only once a second, as a large one does without records
 
 	promoted     map[string]bool
 	acknowledged []write
@@ -99,6 +103,8 @@ type simulation struct {
 	sourceLostAt     time.Time
 	withoutPoint     []string
 	hasMembers       bool // the group on the target
+	groupIsPending   bool // it has offsets in an open transaction on the target
+	groupIsLoading   bool // its offsets cannot be read on the target
 	groupIsUnknown   bool // this cluster has no offsets of the group
 	rejectsOriginals bool
 	rejectsConfigs   bool
@@ -315,7 +321,9 @@ func (s *simulation) step() {
 	s.now = s.now.Add(tick)
 	if s.feed != nil {
 		s.observe()
-		s.decide()
+		if !s.isIdle || s.now.Nanosecond() == 0 {
+			s.decide()
+		}
 		s.finishActions()
 		s.heartbeat()
 	}
