@@ -66,6 +66,57 @@ func TestDryRunsCheckTheCallersPermissions(t *testing.T) {
 	})
 }
 
+// storeSilentTarget gives mirror m a target whose feed never reports.
+func (s *site) storeSilentTarget() {
+	s.t.Helper()
+	start := messages.StartTarget{Target: messages.Target{Mirror: "m", ID: "1", ClusterID: "c", Address: "c:9092"}}
+	require.NoError(s.t, s.node.Controller.Submit(s.t.Context(), messages.Requester{}, start).Failure())
+}
+
+func TestDryRunsThatChangeATargetNeedAlterOnTheCluster(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a := newSecuredSite(t)
+		b := newSecuredSite(t)
+		nodetest.CreateTopic(t, a.cl, "t", 1, 1, nil)
+		b.createMirrorOf(a)
+		b.mustRunTool("--start --topics t")
+		b.awaitStatus(exitOK, "is protected")
+		b.storeSilentTarget()
+		nodetest.CreateACLs(t, b.cl,
+			nodetest.Allow("bob", messages.ACLClusterMirror, "*", messages.ACLAll),
+			nodetest.Allow("bob", messages.ACLTopic, "*", messages.ACLAll))
+		dir := t.TempDir()
+		nodetest.WriteFile(t, filepath.Join(dir, "target"), "bootstrap.servers=c:9092\n")
+		file := nodetest.WriteFile(t, filepath.Join(dir, "mirrors.yaml"), `
+mirrors:
+  new:
+    topics: [u]
+    config: {bootstrap.servers: "`+a.address+`"}
+    target: {config: {file: target}}
+`)
+		dryRuns := []string{"failover --to kagami --dry-run", "apply --dry-run -f " + file}
+		for _, line := range dryRuns {
+			b.kagamiAsBob(exitFailed, line, "needs ALTER on the cluster")
+		}
+		alter := nodetest.Allow("bob", messages.ACLCluster, messages.ACLClusterName, messages.ACLAlter)
+		nodetest.CreateACLs(t, b.cl, alter)
+		for _, line := range dryRuns {
+			b.kagamiAsBob(exitOK, line)
+		}
+	})
+}
+
+func TestSwitchoverDoesNotStopBeforeTheTargetHasBeenChecked(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		_, b := mirroredSites(t)
+		b.awaitStatus(exitOK, "is protected")
+		b.storeSilentTarget()
+		b.kagami(exitFailed, "", "switchover --yes --quiet-period 0s --timeout 10s",
+			"not all checks have run against the target yet")
+		require.True(t, b.node.Store.Image().Topic("t").IsMirrored())
+	})
+}
+
 func TestDryRunOfASwitchoverNamesClientsAndChangesNothing(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		a, b := mirroredSites(t)

@@ -67,6 +67,30 @@ func TestVanishedControllerCostsOneTimeout(t *testing.T) {
 	})
 }
 
+func TestLearnedControllerReplacesTheStoredOnes(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		servers, addresses := startThreeServers(t)
+		servers.Broker(0).Down()
+		servers.Intercept(kmsg.Fetch.Int16(), func(r *stub.Request) stub.Reply {
+			resp := r.Body.ResponseKind().(*kmsg.FetchResponse)
+			p := kmsg.NewFetchResponseTopicPartition()
+			p.HighWatermark = 1
+			resp.Topics = []kmsg.FetchResponseTopic{{Partitions: []kmsg.FetchResponseTopicPartition{p}}}
+			return stub.Reply{Response: resp}
+		})
+		c, err := NewController(addresses[:1], map[string]string{})
+		require.NoError(t, err)
+		defer c.Close()
+		m := NewClusterMetadata(c, clock.Wall{}, "")
+		m.next = 1
+		require.Error(t, m.CatchUp(t.Context()))
+
+		c.Learn(addresses[:2])
+		require.NoError(t, m.CatchUp(t.Context()))
+		require.Equal(t, addresses[1], c.Address())
+	})
+}
+
 func TestVanishedBootstrapServerIsPassedOver(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		servers, addresses := startThreeServers(t)
