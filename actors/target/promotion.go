@@ -4,6 +4,7 @@ package target
 // removed. It also has the cleanup with which a reversal then begins.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -12,9 +13,11 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/guest"
+	"kagami/cluster/bus"
 	"kagami/fetch/kraft"
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
+	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -25,6 +28,9 @@ const (
 	promotionTimeout  = 5 * time.Second
 	stopPatience      = 2 * time.Second // as long as the final sync of group offsets, which runs meanwhile
 	cleanupTimeout    = 30 * time.Second
+
+	// outageCall asks a mirror's coordinator whether the source is out of reach. The metadata says so only after 5 s.
+	outageCall bus.Method[string, bool] = "target.outage"
 )
 
 // watchPromotions looks for promotions of removed targets while this node is the controller, until ctx ends.
@@ -43,13 +49,14 @@ func (s *Service) watchPromotions(ctx context.Context) {
 
 // mayBePromoted returns the topics that a removed target has kept locked, and that an operator has a reason to promote.
 // While this cluster follows a running source, an unlocked copy there says nothing about the applications.
-func mayBePromoted(image *metadata.Image, mirror string) []string {
+// hasNewOutage stands for an outage that image does not have yet.
+func mayBePromoted(image *metadata.Image, mirror string, hasNewOutage bool) []string {
 	t := image.Target(mirror)
 	if t == nil || t.Phase != messages.TargetRemoved {
 		return nil
 	}
 	states := []cycle.State{cycle.Unadopted, cycle.Stranded}
-	if image.Mirror(mirror).State.Outage.Down() {
+	if hasNewOutage || image.Mirror(mirror).State.Outage.Down() {
 		states = append(states, cycle.Mirrored)
 	}
 	return slices.DeleteFunc(locate.Mirror(image, mirror, nil).In(states...), func(name string) bool {
@@ -66,27 +73,49 @@ func mayBePromoted(image *metadata.Image, mirror string) []string {
 func (s *Service) BeforeStop(ctx context.Context, mirror string) {
 	ctx, cancel := context.WithTimeoutCause(ctx, stopPatience, messages.ErrTimedOut)
 	defer cancel()
-	s.notePromotions(ctx, mirror)
+	s.probeBeforeStop(ctx, mirror, func() bool {
+		hasOutage, err := guest.CallNode(ctx, s.node, outageCall, coordinatorOf(s.node.Store.Image(), mirror), mirror)
+		return err == nil && hasOutage
+	})
+}
+
+// probeBeforeStop calls hasOutage last, because it can use up the time, and only if its result matters.
+func (s *Service) probeBeforeStop(ctx context.Context, mirror string, hasOutage func() bool) {
+	image := s.node.Store.Image()
+	inAnyCase := mayBePromoted(image, mirror, false)
+	inOutage := mayBePromoted(image, mirror, true)
+	s.noteUnlocked(ctx, image.Target(mirror), inAnyCase)
+	if len(inOutage) > len(inAnyCase) && hasOutage() {
+		s.noteUnlocked(ctx, image.Target(mirror), inOutage)
+	}
+}
+
+func (s *Service) localOutage(_ context.Context, mirror string) (bool, error) {
+	_, found := protection.FindOutage(cmp.Or(s.config.Mirrors.Report(mirror), &protection.Report{}).Findings)
+	return found, nil
 }
 
 // notePromotions stores which topics have been unlocked on a mirror's removed target, if that responds.
 func (s *Service) notePromotions(ctx context.Context, mirror string) {
 	image := s.node.Store.Image()
-	names := mayBePromoted(image, mirror)
+	s.noteUnlocked(ctx, image.Target(mirror), mayBePromoted(image, mirror, false))
+}
+
+// noteUnlocked does that for the named topics. t may be nil if there are none.
+func (s *Service) noteUnlocked(ctx context.Context, t *metadata.Target, names []string) {
 	if len(names) == 0 {
 		return
 	}
 
 	ctx, cancel := context.WithTimeoutCause(ctx, promotionTimeout, messages.ErrTimedOut)
 	defer cancel()
-	t := image.Target(mirror)
 	unlocked, err := s.findUnlocked(ctx, t, names)
 	if len(unlocked) > 0 {
-		change := messages.ChangeTarget{Mirror: mirror, ID: t.ID, Promoted: unlocked}
+		change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, Promoted: unlocked}
 		err = s.node.Apply(ctx, messages.Requester{}, change).Err
 	}
 	if err != nil {
-		s.node.Log.Debug("cannot check the removed target", zap.String(messages.FieldMirror, mirror), zap.Error(err))
+		s.node.Log.Debug("cannot check the removed target", zap.String(messages.FieldMirror, t.Mirror), zap.Error(err))
 	}
 }
 

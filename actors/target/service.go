@@ -96,6 +96,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 		syncsCall.Route(s.describeSyncs),
 		settleCall.Route(guest.AsLeader(s.node, settle)),
 		sourceKindCall.Route(s.localSourceKind),
+		outageCall.Route(s.localOutage),
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
 		hostStartsCall.Route(s.localHostStarts),
