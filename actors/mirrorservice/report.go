@@ -87,7 +87,7 @@ func (n *Node) Report(name string) *protection.Report {
 	n.config.Targets.AddToReport(r, image, name, n.config.Clock.Now(), n.ProtectionLimits().RPO)
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
-	r.Unwritten = n.config.Targets.Unwritten(topics)
+	r.Unwritten, r.Unexamined = n.config.Targets.Unwritten(topics)
 	r.Cycle = locate.Mirror(image, name, r.Observer())
 	target.NoteMissingLogins(r.Cycle, image, m, n.config.Secrets)
 	r.AddFixes(m.Configs[config.BootstrapServers])

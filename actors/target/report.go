@@ -78,8 +78,8 @@ func (s *Service) localStandby(_ context.Context, mirror string) (*protection.St
 // Targets holds what a node has last heard about the targets. The zero value has heard nothing. Its methods are
 // safe for concurrent use, and do not block.
 type Targets struct {
-	byID      sync.Map // of *heard
-	unwritten atomic.Pointer[map[stopID]bool]
+	byID      sync.Map                        // of *heard
+	unwritten atomic.Pointer[map[stopID]bool] // has an entry for each stop that has been examined
 	down      atomic.Pointer[map[string]bool] // by ID; see watchEnded
 }
 

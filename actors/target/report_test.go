@@ -162,8 +162,19 @@ func TestUndoIsNotOfferedForATopicThatHasGrown(t *testing.T) {
 	var targets Targets
 	targets.unwritten.Store(&map[stopID]bool{{topic: "same"}: true, {topic: "grown"}: true})
 	stop := messages.TopicStop{Partitions: 1}
-	require.Equal(t, []string{"same"}, targets.Unwritten([]*metadata.Topic{
+	unwritten, _ := targets.Unwritten([]*metadata.Topic{
 		{Name: "same", Stop: stop, Partitions: make([]metadata.Partition, 1)},
 		{Name: "grown", Stop: stop, Partitions: make([]metadata.Partition, 2)},
-	}))
+	})
+	require.Equal(t, []string{"same"}, unwritten)
+}
+
+func TestStopIsUnexaminedUntilItHasAResult(t *testing.T) {
+	var targets Targets
+	targets.unwritten.Store(&map[stopID]bool{{topic: "written"}: false, {topic: "stopped again"}: true})
+	unwritten, unexamined := targets.Unwritten([]*metadata.Topic{
+		{Name: "written"}, {Name: "stopped again", Stop: messages.TopicStop{At: 1}},
+	})
+	require.Empty(t, unwritten)
+	require.Equal(t, []string{"stopped again"}, unexamined)
 }

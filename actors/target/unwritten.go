@@ -184,7 +184,11 @@ func (s *Service) watchUnwritten(ctx context.Context) {
 		unwritten := map[stopID]bool{}
 		partitions := 0
 		for mirror, w := range watches {
-			for _, t := range w.find(ctx, image) {
+			examined, found := w.find(ctx, image)
+			for _, t := range examined {
+				unwritten[stopID{t.Name, t.Stop.At}] = false
+			}
+			for _, t := range found {
 				unwritten[stopID{t.Name, t.Stop.At}] = true
 				partitions += len(t.Partitions)
 			}
@@ -202,37 +206,41 @@ func (s *Service) watchUnwritten(ctx context.Context) {
 	}
 }
 
-// candidates returns the topics that could be undone unless they have taken writes.
-func (w *unwrittenWatch) candidates(image *metadata.Image) (topics []*metadata.Topic) {
+// candidates returns the topics for which the table accepts an undo, and those of them that must be read to find out
+// whether they have taken writes. It returns nothing until the source serves one of the stopped topics.
+func (w *unwrittenWatch) candidates(image *metadata.Image) (all, toRead []*metadata.Topic) {
 	onSource := w.service.config.Mirrors.OnOldSource(w.mirror)
 	if len(onSource) == 0 {
 		clear(w.written)
-		return nil
+	}
+	if !slices.Contains(slices.Collect(maps.Values(onSource)), true) {
+		return nil, nil
 	}
 	for _, t := range image.TopicsOfMirror(w.mirror) {
-		if !onSource[t.Name] || w.written[stopID{t.Name, t.Stop.At}] {
+		if !cycle.Decide(locate.Topic(image, w.mirror, t, 0), cycle.Undo).Accepts() {
 			continue
 		}
-		if cycle.Decide(locate.Topic(image, w.mirror, t, 0), cycle.Undo).Accepts() {
-			topics = append(topics, t)
+		all = append(all, t)
+		if onSource[t.Name] && !w.written[stopID{t.Name, t.Stop.At}] {
+			toRead = append(toRead, t)
 		}
 	}
-	return topics
+	return all, toRead
 }
 
-// find returns the topics that are known to have taken no writes.
-func (w *unwrittenWatch) find(ctx context.Context, image *metadata.Image) (unwritten []*metadata.Topic) {
-	topics := w.candidates(image)
+// find returns the topics that it has examined, and those of them that are known to have taken no writes.
+func (w *unwrittenWatch) find(ctx context.Context, image *metadata.Image) (examined, unwritten []*metadata.Topic) {
+	examined, topics := w.candidates(image)
 	if len(topics) == 0 {
 		w.disconnect()
-		return nil
+		return examined, nil
 	}
 
 	limited, cancel := context.WithTimeoutCause(ctx, guest.CallTimeout, messages.ErrTimedOut)
 	defer cancel()
 	here, moved, err := w.service.readMoves(limited, w.mirror, topics)
 	if err != nil {
-		return nil
+		return nil, nil
 	}
 
 	add := func(m moves, written []string, err error) {
@@ -254,7 +262,7 @@ func (w *unwrittenWatch) find(ctx context.Context, image *metadata.Image) (unwri
 	if err != nil { // the settings may have changed
 		w.disconnect()
 	}
-	return unwritten
+	return examined, unwritten
 }
 
 func (w *unwrittenWatch) connect(ctx context.Context) error {
@@ -277,14 +285,18 @@ func (w *unwrittenWatch) disconnect() {
 
 // Unwritten returns the names of those stopped topics that have gained no partitions, had taken no writes a moment ago,
 // and that their source still serves. It knows only the topics of the mirrors that this node coordinates.
-func (ts *Targets) Unwritten(topics []*metadata.Topic) (names []string) {
-	unwritten := ts.unwritten.Load()
+// unexamined has the stopped topics about which it has no result.
+func (ts *Targets) Unwritten(topics []*metadata.Topic) (names, unexamined []string) {
+	results := *cmp.Or(ts.unwritten.Load(), new(map[stopID]bool))
 	for _, t := range topics {
 		hasGrown := len(t.Partitions) > int(t.Stop.Partitions) && t.Stop.Partitions > 0
-		mayBeUndone := !t.IsMirrored() && !hasGrown
-		if unwritten != nil && mayBeUndone && (*unwritten)[stopID{t.Name, t.Stop.At}] {
+		switch isUnwritten, isExamined := results[stopID{t.Name, t.Stop.At}]; {
+		case t.IsMirrored(), hasGrown:
+		case isUnwritten:
 			names = append(names, t.Name)
+		case !isExamined:
+			unexamined = append(unexamined, t.Name)
 		}
 	}
-	return names
+	return names, unexamined
 }

@@ -67,8 +67,10 @@ func Advise(ps Positions) (Advice, []string) {
 // Topics returns the sorted topics for which to run a step of a. advised is the result of [Advise]. The step does not
 // apply if there are none.
 func (a *Advice) Topics(s Step, ps Positions, advised []string) []string {
+	// An undo gives up nothing, so a forced start must not take its place for the seconds until it is offered.
+	isPremature := s == restart && s == a.Otherwise && len(ps.Where(Position.mayBeUndone)) > 0
 	switch {
-	case s == none:
+	case s == none, isPremature:
 		return nil
 	case slices.Contains(reversals, s.Command) && ps[advised[0]].hasMoved(): // an exchange of the source takes them all
 		return ps.Where(func(p Position) bool { return p.hasMoved() && !p.Has(Retired) })
@@ -79,6 +81,10 @@ func (a *Advice) Topics(s Step, ps Positions, advised []string) []string {
 		})
 	}
 	return advised
+}
+
+func (p Position) mayBeUndone() bool {
+	return p.Has(Unexamined) && !p.Has(Retired) && Decide(p, Undo).Accepts()
 }
 
 func (a *Advice) appliesTo(p Position) bool {

@@ -148,6 +148,8 @@ const (
 	TargetDown
 	// NeedsLogin means that a reversal would make the guest log in as the mirror's SASL user, who normally only reads.
 	NeedsLogin
+	// Unexamined means that the source is in use, and that nothing has checked yet whether the move can be undone.
+	Unexamined
 )
 
 // Has reports whether f includes all of the given facts.

@@ -41,6 +41,9 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 			own[topic] |= factsOfKinds[f.Kind]
 		}
 	}
+	for _, topic := range r.Unexamined {
+		own[topic] |= cycle.Unexamined.If(shared.Has(cycle.SourceInUse))
+	}
 	return func(topic string) cycle.Facts { return shared | own[topic] }
 }
 

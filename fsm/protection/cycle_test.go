@@ -126,6 +126,14 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 			Report{Cycle: only(cycle.OnKagami, 0), Findings: inUse},
 			`\| reverse \| mirror start --force --topics x$`,
 		},
+		"false alarm before the standby has been examined": {
+			Report{Cycle: only(cycle.OnTarget, 0), Findings: inUse, Unexamined: []string{"x"}},
+			`\| reverse \|$`,
+		},
+		"false alarm that no examination could undo": {
+			Report{Cycle: only(cycle.OnTarget, cycle.Unlocked), Findings: inUse, Unexamined: []string{"x"}},
+			`\| reverse \| mirror start --force --topics x$`,
+		},
 		"end of a failback": {
 			Report{Cycle: only(cycle.FailedBack, 0)},
 			`\| mirror start --topics x \|`,

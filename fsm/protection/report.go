@@ -140,6 +140,8 @@ type Report struct {
 	// Unwritten has the sorted topics whose move can be undone. They are known to have taken no writes since, and the
 	// source still serves them. Clients learn that from Cycle.
 	Unwritten []string `json:"-"`
+	// Unexamined has the stopped topics for which that has not been checked yet.
+	Unexamined []string `json:"-"`
 	// TargetDown is [cycle.TargetDown]. Clients learn that from Cycle too.
 	TargetDown bool `json:"-"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.

@@ -202,7 +202,7 @@ func (o *operator) followUntil(what string, done func() bool) {
 func (o *operator) choose() *protection.Step {
 	for _, step := range o.offers() {
 		line := commandLine(step.Command)
-		// No incident needs a forced start. It stands in for the undo until Kagami has found the standby unwritten.
+		// No incident needs a forced start. It stands in for the undo while a leader of either cluster is silent.
 		if !line.has("--force") && o.holds(step.When, o.selectedBy(line)) {
 			return step
 		}
