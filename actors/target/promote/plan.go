@@ -116,9 +116,11 @@ func (p *promotion) chooseFeed(view *kraft.Snapshot, feeds map[int32][]string) (
 			"choose one with --guest: %s", messages.ListAtMost(described, len(described)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.originals)) {
-		// A repeated command must not promote another feed, whose Kagami may only be restarting.
+		// A repeated command must not promote another feed, whose Kagami may only be restarting. The target does not
+		// show what has unlocked the earlier topics, so this also applies after a handover.
 		if earlier := p.originals[name]; p.Guest < 0 && feeds[earlier.Guest] == nil && lost[0] != unknownGuest {
-			return nil, fmt.Errorf("the topics of mirror %s are writable already, so nothing was changed; "+
+			return nil, fmt.Errorf("nothing was changed, because this may be a repeated command: a promotion or a "+
+				"move has made the topics of mirror %s writable on the target; "+
 				"to promote another feed, choose it with --guest: %s",
 				escape.OneLine(earlier.Mirror), messages.ShortList(described))
 		}
