@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fetch"
+	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -188,4 +189,21 @@ func TestConfigPlanCopiesOnlyEligibleConfigs(t *testing.T) {
 			require.Equal(t, before, row.local, "the image must not be modified")
 		})
 	}
+}
+
+func TestMirroredTopicThatIsLockedOnTheSourceIsARisk(t *testing.T) {
+	topics := []*metadata.Topic{
+		{Name: "locked", Mirror: "m", Desired: messages.DesiredActive},
+		{Name: "limited", Mirror: "m", Desired: messages.DesiredActive},
+		{Name: "returning", Mirror: "m", Desired: messages.DesiredStopped},
+	}
+	read := map[string]fetch.TopicConfigs{
+		"locked":    {Overrides: messages.TargetLock()},
+		"limited":   {Overrides: map[string]string{messages.LockSize: "1000"}},
+		"returning": {Overrides: messages.TargetLock()},
+	}
+	found, _ := protection.Find(findLocked(topics, read), protection.KindSourceLocked)
+	require.True(t, found.Risk)
+	require.Equal(t, []string{"locked"}, found.Topics)
+	require.Empty(t, findLocked(topics[1:], read))
 }
