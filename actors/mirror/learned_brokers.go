@@ -16,6 +16,7 @@ import (
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 const (
@@ -73,7 +74,7 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 		return // an operator has named another source during the refresh
 	}
 	stored := r.config.WithLearned(mi.Configs).Learned
-	live := r.config.Learn(view.Brokers)
+	live := r.config.Learn(withoutGuests(view, r.host.Image()))
 	isNew := func(address string) bool { return !slices.Contains(stored, address) }
 	if !slices.ContainsFunc(live, isNew) {
 		if len(live) == len(stored) {
@@ -96,4 +97,18 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 		Resources: []messages.ResourceChange{{
 			Type: messages.ResourceClusterMirror, Name: r.mirror, Changes: []messages.ConfigChange{change},
 		}}})
+}
+
+// withoutGuests returns the source's brokers apart from this cluster's guests there. A guest still responds when the
+// source is lost, so the outage would not count as one that calls for a failover.
+func withoutGuests(view *SourceView, image *metadata.Image) []fetch.Broker {
+	guests := map[messages.NodeID]bool{}
+	for _, m := range image.Mirrors() {
+		for _, t := range image.Targets(m.Name) {
+			if t.ClusterID == view.ClusterID {
+				guests[messages.NodeID(t.Guest.BrokerID)] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(view.Brokers), func(b fetch.Broker) bool { return guests[b.ID] })
 }

@@ -88,3 +88,17 @@ func TestSourceIDFallsBackToStoredID(t *testing.T) {
 		require.Equal(t, row.want, sourceClusterID(row.view, row.mi), name)
 	}
 }
+
+func TestGuestIsNotLearnedAsABrokerOfTheSource(t *testing.T) {
+	applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+		metadata.ConfigRecord(messages.ResourceClusterMirror, "other", config.BootstrapServers, new("c:1")),
+		metadata.TargetRecord(messages.Target{
+			Mirror: "other", ID: "1", Phase: messages.TargetFeeding, ClusterID: "A", Guest: messages.Guest{BrokerID: 9},
+		}),
+	})
+	require.NoError(t, err)
+	brokers := []fetch.Broker{{ID: 1}, {ID: 9}}
+	for source, want := range map[string][]fetch.Broker{"A": brokers[:1], "unrelated": brokers} {
+		require.Equal(t, want, withoutGuests(&SourceView{ClusterID: source, Brokers: brokers}, applied.New), source)
+	}
+}
