@@ -315,7 +315,8 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 	if o.To != "" && !op.awaitCoordinator(waiting) {
 		op.logf("Warning: the mirror's coordinator does not respond, so %s may not be the standby.", o.To)
 	}
-	if op.unchanged = op.findLateRepetition(); op.unchanged != nil {
+	op.unchanged = op.findLateRepetition()
+	if op.unchanged != nil {
 		return op, op.selected, nil
 	}
 	m, err = op.checkDestination(o.ToKagami)

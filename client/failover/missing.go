@@ -29,7 +29,8 @@ type uncopied struct {
 
 // readMissing returns, for each topic that has failed over, how many offsets the source has beyond
 // the mirrored ones. It omits topics that lack nothing or only aborted transactions. undecided describes the
-// partitions of those topics in which a transaction is open on the source, because it may yet be committed.
+// partitions of those topics in which a transaction is open on the source, because it may yet be committed. Such a
+// topic is not omitted, but has the number -1.
 func (s *switchover) readMissing(
 	ctx context.Context, m client.MirrorStatus,
 ) (missing map[string]int64, undecided []string, _ error) {
@@ -52,7 +53,8 @@ func (s *switchover) readMissing(
 		return nil, nil, err
 	}
 	for tp, end := range ends {
-		if stable[tp] < end && missing[tp.Topic] == 0 {
+		if stable[tp] < end && missing[tp.Topic] <= 0 {
+			missing[tp.Topic] = -1
 			undecided = append(undecided, describeOpenTransaction(tp, stable[tp]))
 		}
 	}

@@ -78,7 +78,8 @@ type TopicReport struct {
 	Name       string `json:"topic"`
 	Partitions int    `json:"partitions"`
 	// Missing is the number of offsets that the source is known to have and that were never copied. It is -1
-	// if nothing bounds the loss, for example because the source never reported some partition.
+	// if nothing bounds the loss, for example because the source never reported some partition, or can still commit a
+	// transaction.
 	Missing int64 `json:"missing"`
 	// Final is true if Missing was measured on the source after mirroring stopped. Otherwise Missing is the last known
 	// lag, and the copy may also lack what the source committed after MissingAfter, which is zero if unknown.

@@ -79,3 +79,11 @@ func TestReportNamesTheTargetsEarlyGroupsOnce(t *testing.T) {
 	require.Empty(t, warnings(Report{DryRun: true}, running), "with --to kagami")
 	require.Equal(t, []protection.Finding{final}, warnings(Report{Target: "c"}, earlier, running, final))
 }
+
+func TestLateWritesDoNotHideThatTheGroupsWereNotChecked(t *testing.T) {
+	err := judgeLateUse([]string{"topic t lacks 1 record"}, messages.ErrTimedOut, "", "")
+	require.ErrorIs(t, err, ErrSourceInUse)
+	require.ErrorContains(t, err, "may lack topics and groups")
+	require.ErrorIs(t, judgeLateUse(nil, messages.ErrTimedOut, "", ""), messages.ErrTimedOut)
+	require.NoError(t, judgeLateUse(nil, nil, "", ""))
+}

@@ -378,6 +378,7 @@ func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error
 			return err
 		}
 		problems = append(problems, undecided...)
+		maps.DeleteFunc(missing, func(_ string, count int64) bool { return count < 0 })
 		for _, topic := range slices.Sorted(maps.Keys(missing)) {
 			problems = append(problems,
 				fmt.Sprintf("topic %s has already failed over and lacks %s; start mirroring it again, "+
@@ -574,7 +575,7 @@ func (s *switchover) checkNothingLost(
 	var producers string
 	if len(late) > 0 {
 		producers = ". Otherwise restart the producers of those topics, because some, such as librdkafka's, " +
-			"fail for good if the log lacks one of their batches"
+			"fail for good if the log lacks one of their batches. The counts include any transaction markers"
 	}
 	late = append(late, undecided...)
 	undiscovered, topicsErr := s.findUndiscovered(ctx, m)
@@ -586,19 +587,29 @@ func (s *switchover) checkNothingLost(
 		late = append(late,
 			fmt.Sprintf("group %s committed offsets on the source too late, and will process records again", group))
 	}
+	return judgeLateUse(late, cmp.Or(topicsErr, groupsErr), report.Target, producers)
+}
+
+// judgeLateUse returns the error for what the source has accepted too late, or nil. checkErr means that late may lack
+// topics and groups. producers is further advice for topics that have not moved to a target.
+func judgeLateUse(late []string, checkErr error, target, producers string) error {
 	if len(late) > 0 {
 		remedy := "To copy its writes, start the topics again before anything is written here, " +
 			"and repeat the switchover" + producers
-		if report.Target != "" {
+		if target != "" {
 			remedy = "Its writes cannot be copied to the target any more. Once it has no open transaction, kagami " +
 				"reverse saves them in the quarantine; see docs/how-to/return.md"
+		}
+		if checkErr != nil {
+			remedy += "\nThe list may lack topics and groups, because their check failed: " +
+				escape.OneLine(checkErr.Error())
 		}
 		return newError(ErrSourceInUse, late, "the topics are writable, but a client is still using the source, "+
 			"or has used it:%s\nStop that client if it still runs. %s", bulletList(late), remedy)
 	}
-	if err := cmp.Or(topicsErr, groupsErr); err != nil {
+	if checkErr != nil {
 		return fmt.Errorf("the topics are writable, but the check for late topics and offset commits failed; "+
-			"repeat the command: %w", err)
+			"repeat the command: %w", checkErr)
 	}
 	return nil
 }

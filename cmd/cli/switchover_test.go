@@ -446,6 +446,7 @@ func TestSwitchoverAfterFailoverAwaitsTheSourcesOpenTransaction(t *testing.T) {
 				b.awaitCopyOf(a)
 				b.kagami(exitOK, "", "failover --yes")
 				b.kagami(exitFailed, "", switchover+" --reverse", "a client is still using the source")
+				b.kagami(exitFailed, "", switchover+" --json", `"missing":-1`)
 				a.kagami(exitInconclusive, "", "status", "has no mirror")
 				require.NoError(t, app.EndTransaction(t.Context(), end))
 				b.kagami(want, "", switchover+" --reverse")
