@@ -303,7 +303,7 @@ const (
 	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
 	// nothing once this cluster rejects writes to them.
 	TargetSwitchover TargetAction = "switchover"
-	// TargetPlanSwitchover compares the clusters of a return anew, as if it had the decisions. It changes nothing.
+	// TargetPlanSwitchover compares the clusters of a return again, as if it had the decisions. It changes nothing.
 	TargetPlanSwitchover TargetAction = "plan-switchover"
 )
 

@@ -18,7 +18,7 @@ type UpstreamQuery struct {
 // Upstream is the answer to an [UpstreamQuery]. Clusters exchange it as JSON.
 type Upstream struct {
 	// Loops has the topics that come from a downstream cluster, and Chains those that come from another. A topic
-	// is in neither if a cluster on the way did not answer. Both are sorted.
+	// is in neither if a cluster of the chain did not answer. Both are sorted.
 	Loops, Chains []string
 	// Leftovers has the sorted topics that are copies of deleted ones, if the first downstream cluster lacks them.
 	Leftovers []string `json:",omitempty"`

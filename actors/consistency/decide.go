@@ -43,7 +43,7 @@ func (s *session) decide(ctx context.Context, stops map[int64]bool) {
 	missed := protection.Finding{
 		Kind: protection.KindInexact, Groups: s.commitOffsets(ctx, groups),
 		Text: "may repeat or skip work, because the failover could not set the offsets to the consistent point while " +
-			"members ran here or the coordinator was unavailable; stop its members, and check its offsets with " +
+			"members ran here or the coordinator was unavailable; stop the members, and check the offsets with " +
 			"kagami group describe",
 	}
 	inexact := s.findInexactSets(stopped) // by set, because a group that repeats work writes its results again

@@ -172,9 +172,9 @@ func (s *session) describeAhead(one set) []protection.Finding {
 	}
 	return []protection.Finding{{
 		Kind: protection.KindProgressAhead, Risk: true, Groups: groups, For: one.topics,
-		Text: "may skip work after a failover if it writes its results in transactions but commits offsets outside " +
-			"them, because its offsets have passed a consistent point that has stood still for five minutes; fix " +
-			"what holds the point back, or fail over with --latest",
+		Text: "may skip work after a failover if the application writes its results in transactions but commits " +
+			"offsets outside them, because the offsets have passed a consistent point that has stood still for five " +
+			"minutes; fix what holds the point back, or fail over with --latest",
 	}}
 }
 
@@ -225,15 +225,15 @@ func (s *session) describeInexact(p cut.Point) (findings []protection.Finding) {
 				Text: "committed in transactions, but the offsets are not mirrored, so the application will repeat " +
 					"or skip work after a failover; " +
 					"check " + config.MirrorGroupsInclude + ", " + config.MirrorGroupsExclude +
-					" and that the source grants DESCRIBE on it",
+					" and that the source grants DESCRIBE on each group",
 			})
 		}
 		if len(unmirrored) > 0 {
 			findings = append(findings, protection.Finding{
 				Kind:   protection.KindInexact,
 				Topics: slices.Compact(slices.Sorted(slices.Values(unmirrored))), For: topics,
-				Text: "not mirrored, but used in transactions by an application of mirrored topics, " +
-					"which will not be exact after a failover; start mirroring it",
+				Text: "not mirrored, but used in transactions by an application of mirrored topics, which will not " +
+					"be exact after a failover; start mirroring each topic",
 			})
 		}
 	}

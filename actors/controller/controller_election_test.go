@@ -203,12 +203,12 @@ func startControllers(t *testing.T, first messages.NodeID, ids ...messages.NodeI
 				Interval: 50 * time.Millisecond,
 				Reconcile: func(img *metadata.Image) messages.Command {
 					cs.mu.Lock()
-					duty := cs.reconcile
+					reconcile := cs.reconcile
 					cs.mu.Unlock()
-					if duty == nil {
+					if reconcile == nil {
 						return nil
 					}
-					return duty(id, img)
+					return reconcile(id, img)
 				},
 				Remote: cs.forward,
 			}

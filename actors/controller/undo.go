@@ -68,7 +68,7 @@ func (p *startPlanner) feedAgain(target *metadata.Target, relocked map[string]bo
 	}
 	p.addRecords(metadata.TargetRecord(next))
 
-	// The ACLs and quotas follow the source again. The feed keeps those anew that serve a topic which is still there.
+	// The ACLs and quotas follow the source again. The feed again keeps those that serve a topic which is still there.
 	state := messages.CopyPresent
 	if len(target.Adopted) > 0 { // they may be the target's own, which a removal must leave
 		state = messages.CopyAdopted

@@ -226,7 +226,7 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		}
 		f.Fix = "If an application purges the topic on purpose, run kagami waive " + string(f.Kind) + ":" + f.Topics[0]
 		f.Since = time.UnixMilli(at)
-		f.Text = "the source has removed more than half of its records before they had expired; "
+		f.Text = "the source has removed more than half of the records before they had expired; "
 		point := max(s.history.Find(before), s.history.HeldFrom)
 		switch {
 		case k.covered:

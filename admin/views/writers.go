@@ -17,7 +17,7 @@ type writers struct {
 	here     int
 	reversed int // those of the topics here that the source mirrors back
 
-	moving, moved         int // to the target. A topic that is on its way accepts writes nowhere.
+	moving, moved         int // to the target. A topic that is moving accepts writes nowhere.
 	movingBack, movedBack int // the same for the cluster of the latest return
 	returned              int // on the source again, without being mirrored
 	elsewhere             int

@@ -144,7 +144,7 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 		"topics there at present:%s%s", bulletList(r.stay), describeNextStep(m))
 }
 
-// findLateRepetition returns the result of a failover whose topics are all on their way back from an earlier one, and
+// findLateRepetition returns the result of a failover whose topics are all returning from an earlier one, and
 // writable on one running cluster. Otherwise it returns nil, also if the options name another cluster: a success would
 // tell a script to start the applications there.
 func (op *operation) findLateRepetition() *Report {

@@ -40,6 +40,7 @@ func (s Subjects) NodeMethod(node messages.NodeID, method string) string {
 }
 
 // Heartbeat returns the subject on which all nodes broadcast membership heartbeats.
+// Its name must stay as it is, because nodes of different builds exchange heartbeats during an upgrade.
 func (s Subjects) Heartbeat() string { return s.prefix + "beat" }
 
 // NodeRelay returns the subject that carries a replication request over NATS when the given node's

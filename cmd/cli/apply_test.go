@@ -106,7 +106,8 @@ func TestMirrorThatIsRenamedInTheFile(t *testing.T) {
 		b.kagami(exitOK, "", "status --mirror old --wait 1m")
 		require.Contains(t, apply("new", "t, u, v"),
 			"Note: mirror old has the same source and some of the same topics.")
-		note := "topic t: copied by mirror old, which has the same source; it fails over only with that mirror, " +
+		note := "topic t: copied by mirror old, which has the same source; " +
+			"each topic fails over only with that mirror, " +
 			"by kagami failover -b " + b.address + " --mirror old"
 		b.awaitStatusText(note)
 		_, status := b.tryKagami("", "status")

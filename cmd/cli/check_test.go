@@ -170,10 +170,11 @@ func TestCheckFindsConflictsAndLoops(t *testing.T) {
 		b.awaitStatus(exitOK, "is protected")
 		require.Empty(t, runCheck(t, b.node, "--mirror", "m"))
 		require.Contains(t, runCheck(t, a.node, "--source", b.address),
-			"warning topics: topic t: the source mirrors it from this cluster, so it cannot be mirrored here\nfailed "+
+			"warning topics: topic t: the source mirrors each such topic from this cluster, so it cannot be mirrored "+
+				"here\nfailed "+
 				"topics: no topic would be")
 		require.Contains(t, runCheck(t, b.node, "--mirror", "m", "--topics", "typo"),
-			"warning topics: topic typo: the mirror selects it, but the source has no such topic")
+			"warning topics: topic typo: selected by the mirror, but the source has no such topic")
 		nodetest.CreateTopic(t, a.cl, "both", 1, 0, nil)
 		nodetest.CreateTopic(t, b.cl, "both", 1, 0, nil)
 		b.mustRunTool("--stop --topics t --wait")

@@ -41,7 +41,7 @@ func TestMistypedTopicsAreReportedEverywhere(t *testing.T) {
 			return fmt.Sprintf("mirrors:\n  m:\n    topics: [%s]\n    config:\n      bootstrap.servers: %s\n",
 				topics, a.address)
 		}
-		const typo = "topic paymnets: the mirror selects it, but the source has no such topic; " +
+		const typo = "topic paymnets: selected by the mirror, but the source has no such topic; " +
 			"if you meant payments, which has no copy"
 		b.kagami(exitFailed, "", "check --topics t,paymnets --source "+a.address, typo)
 		b.kagami(exitOK, file("t, paymnets"), "apply --dry-run -f -", "Note: "+typo)
@@ -68,17 +68,17 @@ func TestWaiverCoversOnlyWhatItNames(t *testing.T) {
 		nodetest.CreateTopic(t, a.cl, "unselected", 1, 1, nil)
 		file := "mirrors:\n  m:\n    topics: [t, planned, later]\n    config:\n      bootstrap.servers: " + a.address
 		b.kagami(exitOK, file, "apply -f -")
-		b.awaitAgreement(protection.AtRisk, "topics later, planned: the mirror selects it")
+		b.awaitAgreement(protection.AtRisk, "topics later, planned: selected by the mirror")
 		for _, name := range []string{"topic-missing:t", "topic-mising", "stopped", "topic-missing:later,source-down"} {
 			b.kagami(exitFailed, "", "waive "+name, "nothing was changed")
 		}
 		b.kagami(exitOK, "", "waive topic-missing:planned")
-		b.awaitAgreement(protection.AtRisk, "topic later: the mirror selects it")
+		b.awaitAgreement(protection.AtRisk, "topic later: selected by the mirror")
 		b.kagami(exitOK, "", "waive topic-missing:later")
 		b.kagami(exitOK, file, "apply -f -", "unchanged")
 		require.Contains(t, b.awaitAgreement(protection.Protected, ""), "create the topic there (waived)")
 		b.kagami(exitOK, "", "waive --revoke topic-missing:later")
-		b.awaitAgreement(protection.AtRisk, "topic later: the mirror selects it")
+		b.awaitAgreement(protection.AtRisk, "topic later: selected by the mirror")
 
 		// No waiver hides records that are not being copied.
 		b.kagami(exitOK, "", "failover --yes --topics t")

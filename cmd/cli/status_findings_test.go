@@ -152,7 +152,7 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted on the source"))
 		b.awaitEverywhere(protection.Protected, "")
 		require.Equal(t, 3, strings.Count(b.kagami(exitOK, "", "topic consume orders --group g"), "\n"),
-			"the copy is kept")
+			"each copy is kept")
 
 		nodetest.CreateTopic(t, a.cl, "orders", 1, 0, nil)
 		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted and created again on the source"))

@@ -113,7 +113,7 @@ var (
 	restore = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
 )
 
-// advice is in order of priority: doubt about the writable cluster, a disaster, the moves under way, and the way home.
+// advice is in order of priority: doubt about the writable cluster, a disaster, the running moves, and the way home.
 var advice = slices.Concat(urgentAdvice, []Advice{
 	{
 		from(Returned).with(SourceDown), Due,

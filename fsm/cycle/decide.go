@@ -94,7 +94,7 @@ func Decide(p Position, c Command) Row {
 	return Row{}
 }
 
-// Destination returns the cluster that takes a topic's writes once a command and the move under way have finished. It
+// Destination returns the cluster that takes a topic's writes once a command and the move in progress have finished. It
 // is empty for an unknown state.
 func Destination(p Position, c Command) Cluster {
 	state := cmp.Or(Decide(p, c).To, p.State)

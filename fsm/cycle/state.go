@@ -8,7 +8,7 @@ package cycle
 
 import "slices"
 
-// State says which cluster takes a topic's writes, which one follows, and which move is under way. The values appear
+// State says which cluster takes a topic's writes, which one follows, and which move is in progress. The values appear
 // in JSON. The zero value means that the state is unknown.
 type State string
 

@@ -35,7 +35,7 @@ const (
 
 const (
 	inHandover = "the handover to the target has not finished; repeat kagami failover to wait for it"
-	inReturn   = "a return is under way; finish it with kagami switchover, or end it with kagami target remove"
+	inReturn   = "a return is in progress; finish it with kagami switchover, or end it with kagami target remove"
 	reclaiming = "only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic " +
 		"writable here, without any record that the target has accepted"
 )

@@ -212,7 +212,8 @@ func (p reporter) describeEarlierGroups() []protection.Finding {
 			Risk:   e.isRisk,
 			Groups: e.own,
 			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there " +
-				"whose results are gone; unless it has other topics there, run kagami group delete against the target",
+				"whose results are gone; unless a group has other topics there, run kagami group delete " +
+				"against the target",
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }

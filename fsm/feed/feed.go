@@ -81,7 +81,7 @@ type Decision struct {
 	Unfenced bool
 	// Serves means that a waiting Fetch request may get another response now.
 	Serves bool
-	// Steady means that a target is merely being kept up to date, with no change under way and no problem.
+	// Steady means that a target is merely being kept up to date, with no change in progress and no problem.
 	Steady bool
 	Status Status
 }

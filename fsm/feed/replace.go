@@ -61,7 +61,7 @@ func (p *pass) replaceTopics() {
 		p.start(laneDelete, deletion, func(time.Time) {
 			for name, err := range deletion.ByTopic {
 				if errors.Is(err, targets.ErrTopicDenied) {
-					deletion.ByTopic[name] = errors.New("to replace it, grant the guest's user DELETE on it there")
+					deletion.ByTopic[name] = errors.New("to replace a topic, grant the guest's user DELETE on it there")
 				}
 			}
 		})
@@ -79,7 +79,7 @@ func (p reporter) describeConflicts() []protection.Finding {
 		Risk:   true,
 		Topics: names,
 		Text:   "the target has another topic of that name, so it gets neither this one nor any group offsets",
-		Fix: "To move that topic's records to the quarantine and replace it, " +
+		Fix: "To move such a topic's records to the quarantine and replace it, " +
 			"run kagami target add --replace TOPICS.",
 	}}
 }

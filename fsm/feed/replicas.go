@@ -28,13 +28,14 @@ func isMoving(there targets.Partition, guest int32) bool {
 // Kafka waits for the guest alone, and would remove the old replicas before the new ones have the records.
 func checkJoin(view *targets.Snapshot, there targets.Partition, guest int32, address string) error {
 	if cordoned := view.CordonedHosts(there, guest); len(cordoned) > 0 {
-		return fmt.Errorf("the guest cannot join it while broker %d is cordoned; "+
-			"move the replica to another broker, or remove cordoned.log.dirs there", cordoned[0])
+		return fmt.Errorf("the guest cannot join a partition while broker %d is cordoned; move the replica to "+
+			"another broker, or remove cordoned.log.dirs there", cordoned[0])
 	}
 	for _, id := range without(there.Replicas, guest) {
 		// It gives the stray back, and must not count as a host.
 		if other := view.Brokers[id]; other.Guest && other.Live() {
-			return fmt.Errorf("the target has assigned it to broker %d, which is the guest of another mirror", id)
+			return fmt.Errorf("the target has assigned a partition to broker %d, which is the guest of "+
+				"another mirror", id)
 		}
 	}
 
@@ -43,9 +44,9 @@ func checkJoin(view *targets.Snapshot, there targets.Partition, guest int32, add
 	if (addsGuest && removesCopy) || len(view.HostsOf(there, guest)) == 0 {
 		plan := fmt.Sprintf(`{"partitions":[{"topic":%q,"partition":%d,"replicas":%s}]}`,
 			there.Topic, there.Partition, strings.ReplaceAll(fmt.Sprint(there.Intended()), " ", ","))
-		return fmt.Errorf("the guest cannot join it during its reassignment; wait for that, or cancel it with "+
-			"echo %s > move.json && kafka-reassign-partitions.sh --bootstrap-server %s "+
-			"--cancel --preserve-throttles --reassignment-json-file move.json",
+		return fmt.Errorf("the guest cannot join a partition during its reassignment; wait for that, or cancel it "+
+			"with echo %s > move.json && kafka-reassign-partitions.sh --bootstrap-server %s --cancel "+
+			"--preserve-throttles --reassignment-json-file move.json",
 			escape.Shell(plan), escape.Shell(address))
 	}
 	return nil
@@ -75,7 +76,7 @@ func describeReplicas(view *targets.Snapshot, guest int32, topics iter.Seq[topic
 func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.Partition) (texts []string) {
 	const repair = "with kafka-reassign-partitions.sh"
 	for _, id := range view.MissingHosts(there, guest) {
-		texts = append(texts, fmt.Sprintf("its replicas on broker %d of the target are missing, because that broker "+
+		texts = append(texts, fmt.Sprintf("the replicas on broker %d of the target are missing, because that broker "+
 			"was unregistered; a handover leaves them out, so assign others %s", id, repair))
 	}
 	for _, id := range view.CordonedHosts(there, guest) {
@@ -87,7 +88,7 @@ func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.P
 			"broker %d when that was unregistered; cancel it and begin another %s", id, repair))
 	}
 	if t.adopted == nil && there.Leader == guest && len(there.Replicas)-1 < int(t.ReplicationFactor) {
-		texts = append(texts, fmt.Sprintf("it has partitions with fewer than %d replicas on the target's brokers; "+
+		texts = append(texts, fmt.Sprintf("some partitions have fewer than %d replicas on the target's brokers; "+
 			"assign more %s", t.ReplicationFactor, repair))
 	}
 	return texts
@@ -106,8 +107,8 @@ func (a *Place) grow(view *targets.Snapshot, guest int32, t topic) error {
 	if canShrink && first.Replicas[0] == guest {
 		a.join(first, guest, hosts)
 	}
-	return fmt.Errorf("its new partitions need %d brokers on the target that are registered and not cordoned; "+
-		"add or uncordon one, or give partition 0 fewer replicas", len(without(first.Replicas, guest)))
+	return fmt.Errorf("the new partitions need %d brokers on the target that are registered and not cordoned; add or "+
+		"uncordon one, or give partition 0 fewer replicas", len(without(first.Replicas, guest)))
 }
 
 func (a *Place) join(there targets.Partition, guest int32, hosts []int32) {

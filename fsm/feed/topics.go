@@ -170,7 +170,7 @@ func (p *pass) classify(t *topic) TopicState {
 	case t.isOurs():
 		return p.classifyPresent(*t)
 	case stage == messages.TargetReleasing:
-		p.note(t.Name, errors.New("it was deleted on the target during the handover"))
+		p.note(t.Name, errors.New("a topic was deleted on the target during the handover"))
 	case wanted && p.hasConsent(*t) && !p.isQuarantined(*t):
 		return TopicAwaited
 	case t.wasJustCreated() && !p.hasConsent(*t):
@@ -290,7 +290,8 @@ func (p *pass) placeTopics(r *requests) {
 			}
 		case !t.isFollowed() || t.there.Partitions == t.Partitions || p.keepsEarlierCopy(t):
 		case t.there.Partitions > t.Partitions:
-			p.note(t.Name, errors.New("it has more partitions on the target; delete it there, and it is copied again"))
+			p.note(t.Name, errors.New("there are more partitions on the target; delete each such topic there, and it "+
+				"is copied again"))
 		case p.live:
 			p.note(t.Name, r.place.grow(p.View, p.guestID, t))
 			p.waiting = true
@@ -348,7 +349,7 @@ func (f *Feed) describeUndeletable() []protection.Finding {
 		Kind:   protection.KindDeleted,
 		Risk:   true,
 		Topics: names,
-		Text: "its copy is to be removed, but the guest's user may not delete it on the target; " +
-			"grant it DELETE on the topic there, or delete the topic there",
+		Text: "the copy is to be removed, but the guest's user may not delete it on the target; " +
+			"grant it DELETE on each topic there, or delete the topic there",
 	}}
 }

@@ -21,14 +21,14 @@ func OwnLimits(mirror map[string]string) []string {
 func Findings(topics map[messages.LossCause][]string, mirror map[string]string) (findings []protection.Finding) {
 	for _, cause := range slices.Sorted(maps.Keys(topics)) {
 		problem := "the copy lacks older records that the source still has"
-		repair := "copy the topic again with kagami retire --quarantine --topics TOPIC"
+		repair := "copy each topic again with kagami retire --quarantine --topics TOPIC"
 		fix := "To copy the records again, run kagami retire --quarantine --topics " + patternsOf(topics[cause])
 		switch cause {
 		case messages.LossGivenUp:
 			problem = "the copy lacks records that the source still has, because accept-data-loss gave them up"
 		case messages.LossOnTarget:
 			problem = "a broker of the target lacks older records that the source still has"
-			repair = "delete the topic on the target to have it copied again"
+			repair = "delete each topic on the target to have it copied again"
 			fix = ""
 		case messages.LossHere:
 		}

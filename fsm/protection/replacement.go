@@ -16,14 +16,14 @@ func (r Replacement) Finding() Finding {
 	if r == RecopiedLog {
 		return Finding{
 			Kind: KindRecopying,
-			Text: "its log has not been copied again in full, so a failover first restores the earlier records " +
-				"from the quarantine, and applications may repeat the work that they have done since",
+			Text: "the log has not been copied again in full, so a failover first restores the earlier records from " +
+				"the quarantine, and applications may repeat the work that they have done since",
 		}
 	}
 	return Finding{
 		Kind: KindReplaced,
 		Risk: true,
-		Text: "its log has not been copied again in full, and a failover cannot restore all earlier records, so " +
+		Text: "the log has not been copied again in full, and a failover cannot restore all earlier records, so " +
 			"applications may miss records and skip work; see docs/design/quarantine.md#a-log-that-is-copied-again",
 	}
 }

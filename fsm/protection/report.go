@@ -31,7 +31,7 @@ type Finding struct {
 	Hidden int       `json:"hidden,omitempty"`
 	Since  time.Time `json:"since,omitzero"` // zero if unknown
 	// Text says what is wrong and how to resolve it, without a capital or a final period. It must not
-	// name topics or groups.
+	// name topics or groups, and must fit one of them as well as several.
 	Text string `json:"text"`
 	// Problem is Text without its advice. It is set only if that advice no longer applies after a failover.
 	Problem string `json:"problem,omitempty"`

@@ -166,7 +166,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		l.describeRecreated(replaced),
 		topicFinding(protection.KindDeleted, deleted,
-			"deleted on the source; the copy is kept read-only until you retire it, or fail it over to restore it"),
+			"deleted on the source; each copy is kept read-only until you retire it, or fail it over to restore it"),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], skippedText),
 		topicFinding(protection.KindLocalNamesake, listed[shadowed], shadowedText),
@@ -177,7 +177,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		stoppedTopics(l.topics(), func(topic string) bool {
 			return c.outcome.Reversed[topic] || l.selector.Exclude.Match(topic)
 		}),
-		topicFinding(protection.KindReversed, reversed, "the source mirrors it from this cluster"),
+		topicFinding(protection.KindReversed, reversed, "the source mirrors each such topic from this cluster"),
 		l.describeSelection(listing, c.unmatched),
 	), pending || len(awaited) > 0
 }
@@ -236,7 +236,8 @@ func filter(names []string, keep func(name string) bool) []string {
 // These texts are shared with the findings of "kagami check".
 const (
 	DeniedText = "not mirrored, because the source denies access"
-	LoopText   = "the source mirrors it from this cluster, directly or through others; stop that, or exclude it here"
+	LoopText   = "the source mirrors each such topic from this cluster, directly or through others; " +
+		"stop that, or exclude it here"
 )
 
 // topicFinding returns a finding about the topics, or none if there are no topics. It is a risk unless the kind is
@@ -267,17 +268,17 @@ func (l Local) describeExcluded(names []string) []protection.Finding {
 	return append(found, topicFinding(protection.KindExcluded, slices.DeleteFunc(names, isFree), excludedText)...)
 }
 
-const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConfig + " names it; to mirror it, " +
-	"delete any earlier copy here, and run kagami mirror start --topics TOPICS"
+const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConfig + " names each topic; to mirror " +
+	"one, delete any earlier copy here, and run kagami mirror start --topics TOPICS"
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; " +
 	"move that to its quarantine by retiring it there with --quarantine, or see docs/how-to/restore-a-deleted-topic.md"
 
-const skippedText = "not mirrored, because of the pattern of an earlier stop; start it with kagami mirror start, " +
-	"unless its applications have deleted it here (docs/how-to/return.md#topics-that-were-deleted-meanwhile)"
+const skippedText = "not mirrored, because of the pattern of an earlier stop; start each topic with kagami mirror " +
+	"start, unless its applications have deleted it here (docs/how-to/return.md#topics-that-were-deleted-meanwhile)"
 
-const shadowedText = "created on this cluster, while the source has another topic with its name; " +
-	"see docs/how-to/return.md#topics-that-were-deleted-meanwhile"
+const shadowedText = "created on this cluster, while the source has another topic with the same name; see " +
+	"docs/how-to/return.md#topics-that-were-deleted-meanwhile"
 
 const stoppedText = "mirroring is stopped; records that the source accepts are not copied"
 

@@ -50,28 +50,29 @@ func (l Local) takenName(t sources.Topic) protection.Finding {
 	var format string // takes the name of the other mirror
 	switch {
 	case l.isCopyByReturn(local, t):
-		f.Text = "a return has created it on the source, and it is not mirrored from there " +
-			"until kagami reverse has run after the switchover"
+		f.Text = "created on the source by a return, and not mirrored from there until kagami reverse has run after " +
+			"the switchover"
 		return f
 	case local.Mirror == "" || local.Mirror == l.Mirror:
 		f.Text = "not mirrored, because a local topic has the same name; if applications use the local topic, " +
 			"exclude it, and if it is a stale copy, start it by name"
 		return f
 	case !l.sharesSource(local.Mirror):
-		format = "not mirrored, because mirror %s has a topic of the same name from another source; " +
-			"exclude it, or mirror this source into another cluster"
+		format = "not mirrored, because mirror %s has a topic of the same name from another source; exclude each " +
+			"such topic, or mirror this source into another cluster"
 	case !local.IsCopyOf(t.ID):
-		format = "not mirrored, because mirror %s has the copy of an earlier topic of the same name; " +
-			"exclude it, or delete that copy"
+		format = "not mirrored, because mirror %s has the copy of an earlier topic of the same name; exclude each " +
+			"such topic, or delete that copy"
 	case local.IsMirrored():
 		f.Kind = protection.KindOtherMirror
 		f.Risk = false
-		format = "copied by mirror %[1]s, which has the same source; it fails over only with that mirror, " +
-			"by kagami failover --mirror %[1]s"
+		format = "copied by mirror %[1]s, which has the same source; each topic fails over only with that mirror, by " +
+			"kagami failover --mirror %[1]s"
 	default:
 		f.Kind = protection.KindOtherMirror
-		format = "stopped in mirror %[1]s, which has the same source, so it is writable here and no longer copied; " +
-			"exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s --topics TOPICS"
+		format = "stopped in mirror %[1]s, which has the same source, so each topic is writable here and no longer " +
+			"copied; exclude it from this mirror, or copy it again with kagami mirror start --mirror %[1]s " +
+			"--topics TOPICS"
 	}
 	// The reader may not be allowed to describe the other mirror.
 	f.Text = fmt.Sprintf(format, local.Mirror)

@@ -71,7 +71,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 	if listing == nil {
 		return nil
 	}
-	const missing = "the mirror selects it, but the source has no such topic"
+	const missing = "selected by the mirror, but the source has no such topic"
 	var names, patterns []string
 	for _, u := range all {
 		switch {
@@ -109,7 +109,7 @@ func (l Local) describeSelection(listing *Listing, all []unmatched) (found []pro
 		found = append(found, protection.Finding{
 			Kind: protection.KindSchemas, Topics: []string{schemasTopic},
 			Text: "not mirrored, although a schema registry keeps its schemas there and applications may need them " +
-				"to read records; include it, or exclude it to end this note",
+				"to read records; include each topic, or exclude it to end this note",
 		})
 	}
 	return found
@@ -182,6 +182,6 @@ func (l Local) Preview(
 			"this cluster has a writable copy, as after a failover; to see what mirroring it would remove, "+
 				"run kagami mirror start --dry-run --topics TOPICS"),
 		topicFinding(protection.KindReversed, loops,
-			"the source mirrors it from this cluster, so it cannot be mirrored here"))
+			"the source mirrors each such topic from this cluster, so it cannot be mirrored here"))
 	return slices.Sorted(slices.Values(append(topics, copies...))), found
 }

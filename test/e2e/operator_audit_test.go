@@ -68,7 +68,7 @@ func (o *operator) noteArrival(s *service) {
 		}
 		r.missing = !found[r.record]
 	})
-	o.logf("%s has lost %d on its way to %s", s.topic, a.lost, a.on.Name)
+	o.logf("%s has lost %d in its move to %s", s.topic, a.lost, a.on.Name)
 	s.arrivals = append(s.arrivals, a)
 }
 

@@ -38,7 +38,7 @@ type service struct {
 	mayBeUnlocked map[*site]bool  // the Kafka clusters that have taken its writes, and have not been locked since
 	changedAt     time.Time       // of the last move or incident; a status that is complete only until then is outdated
 	safeUntil     time.Time       // a status has called the records before this time protected
-	lossFrom      time.Time       // the move under way may give up the records after this time; zero if none
+	lossFrom      time.Time       // the move in progress may give up the records after this time; zero if none
 	arrivals      []*arrival      // the first is the creation of the topic
 	losses        int             // how often an acknowledged record has gone missing
 

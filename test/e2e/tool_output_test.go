@@ -173,7 +173,7 @@ var outputMasks = []struct {
 	{regexp.MustCompile(`(127\.0\.0\.1|localhost)(:| +)\d+`), "HOST$2PORT"},
 	{regexp.MustCompile(`[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}`), "UUID"},
 	{regexp.MustCompile(`(TopicId: |Cluster ID: )[A-Za-z0-9_-]{22}`), "${1}ID"},
-	{regexp.MustCompile(`"/[^"]*"`), `"FOLDER"`},
+	{regexp.MustCompile(`"/[^"]*"`), `"DIRECTORY"`},
 	{regexp.MustCompile(`\b1\d{12}\b`), "MILLIS"},
 	{regexp.MustCompile(` +`), " "},
 	{regexp.MustCompile(`^\[[^\]]*\d\d:\d\d:\d\d,\d+\] `), "[TIME] "},

@@ -316,7 +316,7 @@ type reader struct {
 }
 
 // checkReader requires that a truncation has lowered the offsets of the topic's reader, so that it skips nothing. It
-// then lets the reader catch up, unless a truncation may be under way.
+// then lets the reader catch up, unless a truncation may be in progress.
 func (s *site) checkReader(now contents) {
 	group := now.topic + readerSuffix
 	r := s.readers[now.topic]

@@ -109,7 +109,7 @@ func (st *offsetStore) describeUnplaced(now time.Time) []protection.Finding {
 		Groups: names[:min(len(names), heldGroupsShown)],
 		Text: "may skip work after a failover, because there is no offset here yet in some partitions, where " +
 			"consumers would start as auto.offset.reset says; let the mirror catch up, or use kagami group reset " +
-			"after the failover and before you start its consumers",
+			"after the failover and before you start the consumers",
 	}}
 }
 
@@ -323,7 +323,7 @@ func (s *syncer) noteGroupsBelowStart(groups map[string]bool) {
 	if len(groups) > 0 {
 		risk = []protection.Finding{{Kind: kind, Risk: true, Groups: slices.Sorted(maps.Keys(groups)),
 			Text: "an offset lies below the start of the copy, so a failover would skip records that only the source " +
-				"has; wait until the group has consumed them, or add it to " + config.MirrorGroupsExclude}}
+				"has; wait until each group has consumed them, or add it to " + config.MirrorGroupsExclude}}
 	}
 	s.Findings.Set(string(kind), risk...)
 }

@@ -260,17 +260,18 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 	if len(heldGroups) > 0 && (held || r.Err != nil) {
 		out = append(out, protection.Finding{
 			Kind: protection.KindNewerOffsets, Groups: heldGroups, Since: offsetsAt,
-			Text: "will repeat " + repeated + " after a failover; the newest offsets are held back, " +
-				"because what it wrote in that time may not have been copied; " +
-				"that is the safe choice, and kagami failover --latest skips that work instead",
+			Text: "will repeat " + repeated + " after a failover; the newest offsets are held back, because what the " +
+				"consumers wrote in that time may not have been copied; that is the safe choice, and kagami failover " +
+				"--latest skips that work instead",
 		})
 	}
 	if len(h.overtaken) > 0 {
 		ahead := protection.Finding{
 			Kind: protection.KindProgressAhead, Risk: true,
 			Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
-			Text: "behind the source for over five minutes, so applications that write to it may skip work after a " +
-				"failover; their group offsets no longer wait for it; resume or recover the topic, or let it catch up",
+			Text: "behind the source for over five minutes, so applications that write there may skip work after a " +
+				"failover; their group offsets no longer wait for the copy; resume or recover each topic, or " +
+				"let it catch up",
 		}
 		for tp := range h.overtaken {
 			ahead.Topics = append(ahead.Topics, tp.Topic)

@@ -201,8 +201,8 @@ func (s *syncer) noteLiveGroups(st *offsetStore) {
 		advice = "; stop the members here, or add the group to " + config.MirrorGroupsExclude
 	)
 	risk := protection.Finding{Kind: kind, Risk: true,
-		Text: "there are members on this cluster and on the source, so the source's offsets are not copied " +
-			"and its consumers may skip work after a failover" + advice}
+		Text: "there are members on this cluster and on the source, so the source's offsets are not copied and " +
+			"consumers may skip work after a failover" + advice}
 	note := protection.Finding{
 		Kind: kind,
 		Text: "there are members on this cluster, so the source's offsets are not copied and a failover does " +

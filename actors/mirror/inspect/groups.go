@@ -62,7 +62,7 @@ func (in *inspector) inspectGroups(ctx context.Context) ([]protection.Finding, e
 	if len(denied) > 0 {
 		found = append(found, protection.Finding{
 			Kind: protection.KindGroupsDenied, Risk: true, Groups: denied, Fix: in.Grant(roles.Offsets, denied...),
-			Text: "offsets cannot be copied, " + missing(roles.Offsets) + "; grant it, or add the group to " +
+			Text: "offsets cannot be copied, " + missing(roles.Offsets) + "; grant it, or add each group to " +
 				config.MirrorGroupsExclude,
 		})
 	}
