@@ -296,7 +296,8 @@ func (f *pendingFetch) readPartition(img *metadata.Image, t *fetchTarget, limit 
 		return fmt.Errorf("follower fetch by node %d is not supported: %w", f.req.ReplicaID, messages.ErrNotLeader)
 	}
 	t.state = t.part.State()
-	if t.preferred = f.selectFollower(img, topic, t); t.preferred != nil {
+	t.preferred = f.selectFollower(img, topic, t)
+	if t.preferred != nil {
 		limit = 0
 		atLeastOneBatch = false
 	}
@@ -320,7 +321,8 @@ func (f *pendingFetch) readLog(topic *metadata.Topic, t *fetchTarget, limit int,
 			t.mirrorEpoch = new(epochs[len(epochs)-1].Epoch)
 		}
 	}
-	if t.diverging = findDivergingEpoch(log, t.lastEpoch, t.offset); t.diverging != nil {
+	t.diverging = findDivergingEpoch(log, t.lastEpoch, t.offset)
+	if t.diverging != nil {
 		return nil
 	}
 	if t.offset < t.logStart || t.offset > t.state.End {

@@ -119,7 +119,8 @@ func (s *Server) commitTxnOffsets(
 		Version:    txns.V2,
 		Partitions: []messages.TopicPartition{tp},
 	}
-	if add.VerifyOnly = req.Version < txnCommitJoins; add.VerifyOnly {
+	add.VerifyOnly = req.Version < txnCommitJoins
+	if add.VerifyOnly {
 		add.Version = txns.V0
 	}
 	guard := part.GuardTxn(add.Producer, add.Version, 0)

@@ -214,7 +214,8 @@ func (c *sessionCache) planFetch(req *kmsg.FetchRequest, owner string) (fetchPla
 			c.remove(req.SessionID, owner)
 		}
 		if req.SessionEpoch == sessionEpochInitial {
-			if p.session = c.add(owner, useIDs, len(p.targets)); p.session != nil {
+			p.session = c.add(owner, useIDs, len(p.targets))
+			if p.session != nil {
 				p.sessionID = p.session.id
 				p.session.mu.Lock()
 				defer p.session.mu.Unlock()

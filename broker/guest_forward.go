@@ -172,7 +172,8 @@ func (c *conn) connectToHost(ctx context.Context) bool {
 	if err == nil && c.session != nil {
 		_, err = c.authenticateToHost(h.token)
 	}
-	if h.failed = err != nil; h.failed {
+	h.failed = err != nil
+	if h.failed {
 		h.close()
 	}
 	return !h.failed

@@ -53,7 +53,8 @@ func (t *txnProduce) releaseGuards() {
 func (s *Server) prepareTxnProduce(ctx context.Context, r *request, req *kmsg.ProduceRequest) *txnProduce {
 	out := &txnProduce{}
 	add := txns.Add{Producer: txns.None(), Version: txns.V2}
-	if add.VerifyOnly = req.Version < produceJoins; add.VerifyOnly {
+	add.VerifyOnly = req.Version < produceJoins
+	if add.VerifyOnly {
 		add.Version = txns.V0
 	}
 	img := s.image()

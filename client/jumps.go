@@ -147,7 +147,8 @@ func advanceSearches(ctx context.Context, leader *kgo.Broker, searches []*jumpSe
 			if s == nil {
 				continue
 			}
-			if s.err = kerr.ErrorForCode(p.ErrorCode); s.err == nil {
+			s.err = kerr.ErrorForCode(p.ErrorCode)
+			if s.err == nil {
 				s.Observe(p.RecordBatches)
 			}
 		}

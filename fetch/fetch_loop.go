@@ -359,7 +359,8 @@ func (l *fetchLoop) queueResponse(
 	queued.offset = m.offset
 	queued.response = reply
 	m.p.reportedHW = reply.HighWatermark
-	if queued.refetchLast = m.refetchLast; queued.refetchLast {
+	queued.refetchLast = m.refetchLast
+	if queued.refetchLast {
 		queued.offset++
 	}
 	taken, wake := m.p.enqueue(queued, frameBytesMax)

@@ -385,7 +385,8 @@ func (p *partition) nextFetchEntry(
 		throttled: p.throttled && !p.caughtUp(),
 	}
 	w.partialBytes = p.partialBytes
-	if w.refetchLast = p.needsComparisonLocked(); w.refetchLast {
+	w.refetchLast = p.needsComparisonLocked()
+	if w.refetchLast {
 		w.position.offset--
 	}
 	return w, fetchable, until

@@ -117,9 +117,8 @@ func TestNodeRejoinsWithEmptyDisk(t *testing.T) {
 	testkit.Await(t, "node 2 leads a partition", func() error {
 		for i := range 20 {
 			for p := range c.Nodes[1].Store.Image().Topic(fmt.Sprint("t-", i)).Partitions {
-				if _, err := c.Nodes[2].Replicas.Leading(messages.TopicPartition{
-					Topic: fmt.Sprint("t-", i), Partition: int32(p),
-				}, messages.TopicID{}); err == nil {
+				tp := messages.TopicPartition{Topic: fmt.Sprint("t-", i), Partition: int32(p)}
+				if _, err := c.Nodes[2].Replicas.Leading(tp, messages.TopicID{}); err == nil {
 					return nil
 				}
 			}

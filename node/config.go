@@ -292,7 +292,8 @@ func (c *Config) parseCluster(v config.Values, invalid func(key, reason string))
 		o.Peers[messages.NodeID(id)] = address
 	}
 	if o.Listen == "" {
-		if o.Listen = o.Peers[c.NodeID]; o.Listen == "" {
+		o.Listen = o.Peers[c.NodeID]
+		if o.Listen == "" {
 			invalid(config.ClusterListen,
 				fmt.Sprintf("not set, and node %d isn't among %s", c.NodeID, config.ClusterPeers))
 			return nil

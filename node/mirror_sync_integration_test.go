@@ -209,9 +209,8 @@ func TestACLSyncSurvivesNodeRestarts(t *testing.T) {
 		return func() error {
 			for id := range c.Nodes {
 				image := c.Nodes[id].Store.Image()
-				if slices.ContainsFunc(set, func(a messages.ACL) bool {
-					return !slices.Contains(own, a) && image.ACL(a) != nil
-				}) {
+				isForeign := func(a messages.ACL) bool { return !slices.Contains(own, a) && image.ACL(a) != nil }
+				if slices.ContainsFunc(set, isForeign) {
 					return nil
 				}
 			}

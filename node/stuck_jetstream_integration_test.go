@@ -60,9 +60,8 @@ func TestNodeWithDeadlockedJetStreamLosesItsRolesAndGivesUp(t *testing.T) {
 	t.Logf("writes continued after %v", time.Since(began))
 	testkit.Await(t, "the node loses its roles", func() error {
 		img := other.Store.Image()
-		if img.Controller() == id || slices.ContainsFunc(img.Topic("t").Partitions, func(p metadata.Partition) bool {
-			return p.Leader == id
-		}) {
+		isLedByNode := func(p metadata.Partition) bool { return p.Leader == id }
+		if img.Controller() == id || slices.ContainsFunc(img.Topic("t").Partitions, isLedByNode) {
 			return errors.New("it still has one")
 		}
 		return nil

@@ -104,7 +104,8 @@ func (c *cleaner) forEachBatch(
 
 // throttle accounts for I/O and calls the pace function once per paceBytes.
 func (c *cleaner) throttle(bytes int) error {
-	if c.unpacedBytes += bytes; c.unpacedBytes < paceBytes {
+	c.unpacedBytes += bytes
+	if c.unpacedBytes < paceBytes {
 		return nil
 	}
 	return c.pacePendingBytes()

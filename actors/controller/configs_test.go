@@ -131,9 +131,8 @@ func TestAlterConfigsTreatsResourcesIndependently(t *testing.T) {
 		{Type: messages.ResourceTopic, Name: "t", Changes: set("retention.ms", "2")},
 	}}
 	requireItemErrors(t, w.run(cmd), nil, messages.ErrUnknownTopicOrPartition, nil, nil, messages.ErrInvalidRequest)
-	if got := w.img.BrokerConfig(1); !maps.Equal(got, map[string]string{
-		"log.retention.ms": "1", "mirror.num.replica.fetchers": "3",
-	}) {
+	want := map[string]string{"log.retention.ms": "1", "mirror.num.replica.fetchers": "3"}
+	if got := w.img.BrokerConfig(1); !maps.Equal(got, want) {
 		t.Fatalf("node 1: %v", got)
 	}
 	if got := w.img.BrokerConfig(2); got["mirror.num.replica.fetchers"] != "2" {

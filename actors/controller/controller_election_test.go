@@ -589,11 +589,12 @@ func TestControllerReconcilesPlacement(t *testing.T) {
 		cs := startControllers(t, 1, 1, 2)
 		cs.awaitController(1)
 		for _, id := range []messages.NodeID{1, 2} {
-			if out := cs.nodes[1].Submit(t.Context(), alice, messages.RegisterNode{Node: messages.Node{
+			register := messages.RegisterNode{Node: messages.Node{
 				ID: id, Endpoints: []messages.Endpoint{{
 					Listener: "PLAINTEXT", Protocol: "PLAINTEXT", Host: "h", Port: 9094,
 				}},
-			}}); out.Err != nil {
+			}}
+			if out := cs.nodes[1].Submit(t.Context(), alice, register); out.Err != nil {
 				t.Fatal(out.Err)
 			}
 		}

@@ -358,14 +358,12 @@ func TestControllerServesLeaderEpochBumps(t *testing.T) {
 	if who := s.who[len(s.who)-1]; who != (messages.Requester{Principal: "User:node-7", RequestID: "bus"}) {
 		t.Fatalf("requested by %+v", who)
 	}
-	if _, err := requestBumps(t.Context(), func(ctx context.Context, _ []byte) ([]byte, error) {
-		return c.HandleBump(ctx, []byte{9, 9}), nil
-	}, 7, nil); !errors.Is(err, messages.ErrInvalidRequest) {
+	garbled := func(ctx context.Context, _ []byte) ([]byte, error) { return c.HandleBump(ctx, []byte{9, 9}), nil }
+	if _, err := requestBumps(t.Context(), garbled, 7, nil); !errors.Is(err, messages.ErrInvalidRequest) {
 		t.Fatalf("garbage: %v", err)
 	}
-	if _, err := requestBumps(t.Context(), func(context.Context, []byte) ([]byte, error) {
-		return nil, errors.New("no bus")
-	}, 7, nil); err == nil {
+	unreachable := func(context.Context, []byte) ([]byte, error) { return nil, errors.New("no bus") }
+	if _, err := requestBumps(t.Context(), unreachable, 7, nil); err == nil {
 		t.Fatal("bus error lost")
 	}
 }

@@ -145,9 +145,9 @@ func TestStartCreatesTopics(t *testing.T) {
 	})
 	a := w.img.Topic("a")
 	b := w.img.Topic("b")
+	configs := map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}
 	if a.ID != id || len(a.Partitions) != 3 || a.Partitions[2].LeaderEpoch != 0 || a.Partitions[2].Leader != 1 ||
-		!maps.Equal(a.Configs, map[string]string{"mirror.name": "m", config.MirrorConfigsPending: "true"}) ||
-		a.Desired != messages.DesiredActive {
+		!maps.Equal(a.Configs, configs) || a.Desired != messages.DesiredActive {
 		t.Fatalf("a %+v", a)
 	}
 	if b.ID.IsZero() || len(b.Partitions) != 1 || out.Items[0].TopicID != id || out.Items[0].Partitions != 3 {
@@ -481,9 +481,8 @@ func TestDeleteMirrorRequiresStoppedTopics(t *testing.T) {
 	if w.img.Mirror("m") != nil || len(w.img.TopicsOfMirror("m")) != 0 {
 		t.Fatal("the mirror or one of its topic memberships still exists")
 	}
-	if !maps.Equal(w.img.Topic("a").Configs, map[string]string{
-		"retention.ms": "5", config.MirrorConfigsPending: "true",
-	}) || !w.img.Topic("a").SourceID().IsZero() {
+	remaining := map[string]string{"retention.ms": "5", config.MirrorConfigsPending: "true"}
+	if !maps.Equal(w.img.Topic("a").Configs, remaining) || !w.img.Topic("a").SourceID().IsZero() {
 		t.Fatalf("configs of a: %v", w.img.Topic("a").Configs)
 	}
 	w.createMirror("m") // a deleted mirror's name can be reused

@@ -40,7 +40,8 @@ func (p *topicPlanner) createTopics(c messages.CreateTopics) {
 		}
 		before := len(p.records)
 		var item messages.Item
-		if item.Err = p.checkCollision(t.Name); item.Err == nil {
+		item.Err = p.checkCollision(t.Name)
+		if item.Err == nil {
 			item, item.Err = p.createTopic(t)
 		}
 		item.Name = t.Name

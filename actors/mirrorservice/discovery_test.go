@@ -40,9 +40,8 @@ func (n *testNode) awaitTopicFindings(want ...protection.Kind) {
 	testkit.Await(n.t, fmt.Sprint("the findings ", want), func() error {
 		err := n.refresh()
 		found := n.Mirrors.Checked(n.store.Image(), "m").Topics
-		if err == nil && !slices.EqualFunc(found, want, func(f protection.Finding, k protection.Kind) bool {
-			return f.Kind == k
-		}) {
+		hasKind := func(f protection.Finding, k protection.Kind) bool { return f.Kind == k }
+		if err == nil && !slices.EqualFunc(found, want, hasKind) {
 			err = fmt.Errorf("got %v", found)
 		}
 		return err

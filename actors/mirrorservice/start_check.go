@@ -317,7 +317,8 @@ func (n *Node) PlanStart(ctx context.Context, cmd messages.StartMirrorTopics) ([
 		}
 		for p := first; p < source.NumPartitions; p++ {
 			row := newPlannedStart(source.Name, p)
-			if row.Refused = checks[i].Err != nil; row.Refused {
+			row.Refused = checks[i].Err != nil
+			if row.Refused {
 				row.Reason = checks[i].Err.Error()
 			} else {
 				row.TruncateTo = 0

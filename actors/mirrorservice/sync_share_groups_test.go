@@ -31,9 +31,8 @@ func setSourceShareOffsets(src *stub.Cluster, group string, starts map[messages.
 func (n *testNode) checkShareStartOffset(group string, tp messages.TopicPartition, want int64) error {
 	_, states, err := n.shares.DescribeOffsets(n.t.Context(), group)
 	got := messages.NoOffset
-	if s, ok := states[groups.ShareKey{
-		Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition,
-	}]; ok {
+	key := groups.ShareKey{Group: group, Topic: n.store.Image().Topic(tp.Topic).ID, Partition: tp.Partition}
+	if s, ok := states[key]; ok {
 		got = s.Start
 	}
 	if err == nil && got != want {

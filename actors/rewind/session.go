@@ -293,7 +293,8 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 		return o, err
 	}
 	o.Earlier = askLeaders(ctx, s.Config, readLogs, s.mirror, s.mirror)
-	if o.Consistent = s.Points.Current(s.mirror); o.Consistent == nil {
+	o.Consistent = s.Points.Current(s.mirror)
+	if o.Consistent == nil {
 		return o, notCoordinator(s.mirror)
 	}
 	o.Logs = askLeaders(ctx, s.Config, readLogs, s.mirror, s.mirror)

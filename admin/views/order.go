@@ -109,7 +109,8 @@ func (p *pager[Row]) add(row Row) {
 	case p.order.After != nil && p.order.compare(at, *p.order.After) <= 0:
 		p.out.Start++
 	case p.last == nil || p.order.compare(at, *p.last) < 0:
-		if p.out.Rows = append(p.out.Rows, row); len(p.out.Rows) == 2*pageSize {
+		p.out.Rows = append(p.out.Rows, row)
+		if len(p.out.Rows) == 2*pageSize {
 			p.trim()
 		}
 	}

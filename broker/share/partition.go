@@ -217,7 +217,8 @@ func (p *Partition) storeFuncLocked() func(context.Context) error {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		// After a failed write, only the Store knows the state. The next request loads it.
-		if p.loaded = err == nil; p.loaded {
+		p.loaded = err == nil
+		if p.loaded {
 			p.stored = state
 			p.storedVersion = writing
 		}

@@ -223,8 +223,10 @@ func connectHint(err error) string {
 		return "use a name in nats.url that the server's certificate has"
 	case errors.Is(err, nats.ErrSecureConnRequired), errors.Is(err, nats.ErrSecureConnWanted):
 		return "TLS is used on one side only"
-	case errors.Is(err, nats.ErrTLS), strings.Contains(text, "certificate required"), strings.Contains(text,
-		"bad certificate"), strings.Contains(text, "unknown certificate authority"):
+	case errors.Is(err, nats.ErrTLS),
+		strings.Contains(text, "certificate required"),
+		strings.Contains(text, "bad certificate"),
+		strings.Contains(text, "unknown certificate authority"):
 		return "the server requires a client certificate signed by its CA: " +
 			"check nats.tls.certificate.file and nats.tls.key.file"
 	default:

@@ -96,9 +96,8 @@ func TestFastWritersReachTheReserveWithoutExhaustingIt(t *testing.T) {
 			guards[i].Update(sample(1, iteration, measured), sample(2, iteration, measured),
 				sample(3, iteration, measured))
 			for range 100 {
-				if _, _, err := guards[i].try(Write{
-					Bytes: mib, Reserve: ProduceReserve, Followers: []messages.NodeID{2, 3}, Quorum: 2,
-				}); err == nil {
+				write := Write{Bytes: mib, Reserve: ProduceReserve, Followers: []messages.NodeID{2, 3}, Quorum: 2}
+				if _, _, err := guards[i].try(write); err == nil {
 					free -= mib
 				}
 			}

@@ -235,7 +235,8 @@ func (b *bootstrapper) run(ctx context.Context) (BootstrapResult, error) {
 			return existing, nil
 		case actionCreate:
 			if b.opts.HadJournal {
-				if d.reason = "the journal of this node's cluster no longer exists"; d.reason != b.waitReason {
+				d.reason = "the journal of this node's cluster no longer exists"
+				if d.reason != b.waitReason {
 					b.log.Error(journal.RewoundMessage, zap.String("reason", d.reason))
 				}
 				break

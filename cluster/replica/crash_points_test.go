@@ -43,9 +43,8 @@ func openFaultFixture(ctx context.Context, fsys *faultfs.FS) (g *faultFixture, e
 			g.close()
 		}
 	}()
-	if g.manager, err = persistence.Open(ctx, faultDir, persistence.Options{
-		NodeID: 1, FS: fsys, FlushInterval: -1,
-	}); err != nil {
+	options := persistence.Options{NodeID: 1, FS: fsys, FlushInterval: -1}
+	if g.manager, err = persistence.Open(ctx, faultDir, options); err != nil {
 		return g, err
 	}
 	if g.checkpoints, err = checkpoint.Open(fsys, faultDir, zap.NewNop()); err != nil {

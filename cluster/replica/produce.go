@@ -202,7 +202,8 @@ type produceQueue struct {
 // enter returns once call is the first in the queue, or other calls have completed all its appends.
 func (q *produceQueue) enter(call *produceCall) {
 	q.mu.Lock()
-	if q.calls = append(q.calls, call); len(q.calls) == 1 {
+	q.calls = append(q.calls, call)
+	if len(q.calls) == 1 {
 		q.mu.Unlock()
 		return
 	}

@@ -78,7 +78,8 @@ func (rep *Replicator) nextRepair() *repairJob {
 	}
 	job := rep.repairable[0]
 	rep.repairable[0] = nil
-	if rep.repairable = rep.repairable[1:]; len(rep.repairable) > 0 {
+	rep.repairable = rep.repairable[1:]
+	if len(rep.repairable) > 0 {
 		wakeup.Send(rep.repairWake)
 	}
 	return job

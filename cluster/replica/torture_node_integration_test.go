@@ -279,9 +279,8 @@ func (n *tortureNode) start() bool {
 func (run *tortureRun) open(ctx context.Context, n *tortureNode, log *zap.Logger) (err error) {
 	x := n.x
 	flush := []time.Duration{-1, time.Second, 100 * time.Millisecond}[x.intn(3)]
-	if run.manager, err = persistence.Open(ctx, "/data", persistence.Options{
-		NodeID: n.id, Logger: log, FS: n.fs, FlushInterval: flush, Clock: n.clock(),
-	}); err != nil {
+	options := persistence.Options{NodeID: n.id, Logger: log, FS: n.fs, FlushInterval: flush, Clock: n.clock()}
+	if run.manager, err = persistence.Open(ctx, "/data", options); err != nil {
 		return err
 	}
 	if run.checkpoints, err = checkpoint.Open(n.fs, "/data", log); err != nil {

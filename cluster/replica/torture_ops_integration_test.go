@@ -381,12 +381,13 @@ func (tor *torture) rewindStream() {
 			continue
 		}
 		// A shard starts after the metadata has been read, and is isolated only some time later.
-		if err := testkit.Poll(ctx, func() error {
+		checkIsolated := func() error {
 			if !run.journal.Shard(id).Isolated() {
 				return errors.New("it is not isolated")
 			}
 			return nil
-		}); err != nil {
+		}
+		if err := testkit.Poll(ctx, checkIsolated); err != nil {
 			tor.errorf("node %d follows shard %d, which was rewound: %v", n.id, id, err)
 		}
 		run.forEachReplica(func(r *Replica) {

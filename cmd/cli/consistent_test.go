@@ -72,9 +72,8 @@ func (s *site) awaitPoint(topics ...string) {
 			return err
 		}
 		for _, topic := range topics {
-			if !slices.ContainsFunc(status[0].Points, func(p protection.Point) bool {
-				return slices.Contains(p.Topics, topic) && p.At.After(called)
-			}) {
+			isNewer := func(p protection.Point) bool { return slices.Contains(p.Topics, topic) && p.At.After(called) }
+			if !slices.ContainsFunc(status[0].Points, isNewer) {
 				return fmt.Errorf("the findings are %v", status[0].Findings)
 			}
 		}

@@ -397,7 +397,8 @@ risk records-missing is copied again in the same way.`,
 	addTimeoutFlag(cmd, time.Minute)
 	addShowAllFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if o.Topics = messages.ParseList(*topics); len(o.Topics) == 0 {
+		o.Topics = messages.ParseList(*topics)
+		if len(o.Topics) == 0 {
 			return errors.New("name the topics with --topics; kagami status lists those that can be retired")
 		}
 		cl, err := conn.open(cmd.Context())

@@ -265,9 +265,10 @@ func (r *promiseRun) failOver() {
 			a.offset, a.tp)
 		// A topic that the report lacks must be inside the window of one that it has.
 		listed := slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool { return t.Name == a.tp.Topic })
-		if !slices.ContainsFunc(report.Topics, func(t failover.TopicReport) bool {
+		announcesLoss := func(t failover.TopicReport) bool {
 			return (t.Name == a.tp.Topic || !listed) && (t.Missing < 0 || !a.at.Before(t.MissingAfter))
-		}) {
+		}
+		if !slices.ContainsFunc(report.Topics, announcesLoss) {
 			unexplained[a.tp.Topic]++
 		}
 	}

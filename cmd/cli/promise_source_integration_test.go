@@ -183,9 +183,8 @@ func (s *promiseSource) denyRead(ctx context.Context, topic string, denied bool)
 		_, err = adm.DeleteACLs(ctx, deny)
 		return err
 	}
-	if _, err = adm.CreateACLs(ctx,
-		kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral).Allow(anyone).Operations(
-			kadm.OpAll)); err == nil {
+	onTopic := kadm.NewACLs().Topics(topic).ResourcePatternType(kadm.ACLPatternLiteral)
+	if _, err = adm.CreateACLs(ctx, onTopic.Allow(anyone).Operations(kadm.OpAll)); err == nil {
 		_, err = adm.CreateACLs(ctx, deny)
 	}
 	return err

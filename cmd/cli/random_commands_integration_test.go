@@ -154,9 +154,8 @@ func (s *siteTopic) awaitStarted() {
 	for p := range int32(randomPartitions) {
 		testkit.Await(s.t, fmt.Sprint("invariant convergence: start of ", s), func() error {
 			status, err := s.status(p)
-			if err == nil && slices.Contains([]string{
-				"", client.StateUnavailable, "UNKNOWN", "STOPPED",
-			}, status.State) {
+			inactive := []string{"", client.StateUnavailable, "UNKNOWN", "STOPPED"}
+			if err == nil && slices.Contains(inactive, status.State) {
 				return fmt.Errorf("status is %+v", status)
 			}
 			return err
@@ -166,9 +165,10 @@ func (s *siteTopic) awaitStarted() {
 
 func (s *siteTopic) containedInSource() bool {
 	for p, m := range s.partitions {
-		if slices.ContainsFunc(m.log.records, func(rec loggedRecord) bool {
+		isOnlyHere := func(rec loggedRecord) bool {
 			return !s.isPresentOrCompacted(rec, s.peer.partitions[p].log.records)
-		}) {
+		}
+		if slices.ContainsFunc(m.log.records, isOnlyHere) {
 			return false
 		}
 	}

@@ -104,9 +104,8 @@ func (r *randomRun) runCommand() {
 	}
 	for {
 		c := pickOne(r, weighted...)
-		if topics := slices.DeleteFunc(slices.Clone(r.topics), func(x *siteTopic) bool {
-			return !c.applies(x)
-		}); len(topics) > 0 {
+		isUnsuitable := func(x *siteTopic) bool { return !c.applies(x) }
+		if topics := slices.DeleteFunc(slices.Clone(r.topics), isUnsuitable); len(topics) > 0 {
 			c.run(pickOne(r, topics...))
 			return
 		}

@@ -136,7 +136,8 @@ func (m *Machine) Replayed(next uint64, trimmed bool) {
 	if m.state != Replaying {
 		return
 	}
-	if m.replayNext = max(m.replayNext, next); m.replayNext > journal.SequenceOf(m.buffer.after) {
+	m.replayNext = max(m.replayNext, next)
+	if m.replayNext > journal.SequenceOf(m.buffer.after) {
 		m.notify(input{event: Replayed})
 	} else if trimmed {
 		m.notify(input{event: ReplayTrimmed})

@@ -485,9 +485,8 @@ func (s *source) compact(p *partition) {
 		return
 	}
 	for _, r := range p.records[min(p.replica.mirrored, below):below] {
-		if r.marker && !slices.ContainsFunc(r.txn.records, func(d *record) bool {
-			return d.partition == p && !d.compacted
-		}) {
+		remains := func(d *record) bool { return d.partition == p && !d.compacted }
+		if r.marker && !slices.ContainsFunc(r.txn.records, remains) {
 			r.raw = nil
 		}
 	}

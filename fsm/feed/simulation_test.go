@@ -270,9 +270,8 @@ func (s *simulation) promote() bool {
 		partitions := slices.DeleteFunc(s.kafka.sortedPartitions(), func(p targets.Partition) bool {
 			return p.Topic != name
 		})
-		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, func(p targets.Partition) bool {
-			return p.Leader < 0
-		}) {
+		isLeaderless := func(p targets.Partition) bool { return p.Leader < 0 }
+		if s.kafka.originals[name].CompleteAt == 0 || slices.ContainsFunc(partitions, isLeaderless) {
 			continue
 		}
 		for _, p := range partitions {

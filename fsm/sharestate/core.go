@@ -145,7 +145,8 @@ func (c *Core) clamp(now int64, limit *groups.ShareSet) (records []groups.ShareR
 		}
 		var kept []groups.ShareRange
 		for _, r := range s.Ranges {
-			if r.Last = min(r.Last, limit.Start-1); r.First <= r.Last {
+			r.Last = min(r.Last, limit.Start-1)
+			if r.First <= r.Last {
 				kept = append(kept, r)
 			}
 		}

@@ -233,9 +233,8 @@ func TestStoreIgnoresFencedControllers(t *testing.T) {
 	if img := s.Image(); img.Controller() != 2 || img.ControllerEpoch() != 2 || img.Topic("a") != nil {
 		t.Fatalf("controller %d epoch %d, topic %v", img.Controller(), img.ControllerEpoch(), img.Topic("a"))
 	}
-	if _, err := s.AppendAll(t.Context(), []Change{
-		{Records: topicRecords("a", 1, 1), Claim: 2}, {Records: topicRecords("b", 2, 1)},
-	}); err != nil {
+	twoTopics := []Change{{Records: topicRecords("a", 1, 1), Claim: 2}, {Records: topicRecords("b", 2, 1)}}
+	if _, err := s.AppendAll(t.Context(), twoTopics); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -75,9 +75,8 @@ func isPacked(node ast.Node) bool {
 	for _, condition := range conditions {
 		for part := range ast.Preorder(condition) {
 			e, ok := part.(ast.Expr)
-			if ok && slices.ContainsFunc(results, func(r ast.Expr) bool {
-				return types.ExprString(r) == types.ExprString(e)
-			}) {
+			isSame := func(r ast.Expr) bool { return types.ExprString(r) == types.ExprString(e) }
+			if ok && slices.ContainsFunc(results, isSame) {
 				return false
 			}
 		}

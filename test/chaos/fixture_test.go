@@ -233,11 +233,12 @@ func (fix *fixture) poll(within time.Duration, what string, f func(ctx context.C
 	fix.t.Helper()
 	ctx, cancel := context.WithTimeout(fix.ctx, within)
 	defer cancel()
-	if err := testkit.Poll(ctx, func() error {
+	attempt := func() error {
 		one, cancel := context.WithTimeout(ctx, opWithin)
 		defer cancel()
 		return f(one)
-	}); err != nil {
+	}
+	if err := testkit.Poll(ctx, attempt); err != nil {
 		fix.tracef("FAILED: %s: %v", what, err)
 		fix.t.Fatalf("%s: %v", what, err)
 	}

@@ -351,9 +351,8 @@ func (fix *fixture) alterBootstrap(ctx context.Context, direct bool) error {
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc(have, func(m client.ListedMirror) bool {
-		return m.Name == mirror && m.SourceBootstrap == value
-	}) {
+	isAltered := func(m client.ListedMirror) bool { return m.Name == mirror && m.SourceBootstrap == value }
+	if slices.ContainsFunc(have, isAltered) {
 		return nil
 	}
 	const clusterMirror = 64

@@ -323,9 +323,10 @@ func (tr trial) acceptLoss() error {
 	}
 	lost := files{"": tr.files[tr.damage.file]}
 	for _, e := range tr.expected {
-		if slices.ContainsFunc(e.between(e.start, e.endMin), func(r record) bool {
+		isMissing := func(r record) bool {
 			return !slices.Contains(served, r) && !lost.hold(r) && e.isNeeded(r, e.end())
-		}) {
+		}
+		if slices.ContainsFunc(e.between(e.start, e.endMin), isMissing) {
 			err = errors.New("lost records: intact files are not served")
 		} else if _, isSegment := tr.damage.segmentBase(); isSegment && n.log.End() < e.endMin {
 			err = fmt.Errorf("reused offsets: the log ends at %d, before %d", n.log.End(), e.endMin)

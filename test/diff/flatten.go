@@ -194,10 +194,11 @@ func (s *side) normalize(name string, v reflect.Value) (string, bool) {
 			return normalizePositive(int64(x)), true
 		}
 	case int64:
-		if slices.Contains([]string{
+		varying := []string{
 			"ProducerID", "FinalizedFeaturesEpoch", "TotalBytes", "UsableBytes", "LogAppendTime", "Timestamp",
 			"LastTimestamp", "StartTimestamp",
-		}, name) {
+		}
+		if slices.Contains(varying, name) {
 			if strings.HasSuffix(name, "Timestamp") || name == "LogAppendTime" {
 				return normalizeTime(x), true
 			}
@@ -332,9 +333,8 @@ func compare(kafka, kagami flatResponse) []difference {
 	for _, path := range slices.Sorted(maps.Keys(all)) {
 		a, inA := kafka[path]
 		b, inB := kagami[path]
-		if (a == b && inA == inB) || slices.ContainsFunc(gone, func(p string) bool {
-			return strings.HasPrefix(path, p+".")
-		}) {
+		isParent := func(p string) bool { return strings.HasPrefix(path, p+".") }
+		if (a == b && inA == inB) || slices.ContainsFunc(gone, isParent) {
 			continue
 		}
 		if !inA {

@@ -101,10 +101,9 @@ func TestPartialPermissionsMatchKafka(t *testing.T) {
 	var found []difference
 	runSteps(t, root, newestOnly(slices.Concat(permissionFixtures(), coordinatorSteps())))
 	for i, set := range aclSets() {
+		selectsSet := func(begin string) bool { return strings.HasPrefix(set.name, begin) }
 		if (only == "" && !set.byDefault) ||
-			(only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), func(begin string) bool {
-				return strings.HasPrefix(set.name, begin)
-			})) {
+			(only != "" && only != "all" && !slices.ContainsFunc(strings.Split(only, ","), selectsSet)) {
 			continue
 		}
 		t.Log(set.name)

@@ -60,9 +60,8 @@ func (d denials) add(key, version int16, responses [2]flatResponse) {
 	one.to = max(one.to, version)
 	for i, response := range responses {
 		for path, value := range response {
-			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, func(c int16) bool {
-				return formatErrorCode(c) == value
-			}) {
+			isValue := func(c int16) bool { return formatErrorCode(c) == value }
+			if strings.HasSuffix(path, "ErrorCode") && slices.ContainsFunc(denialCodes, isValue) {
 				one.codes[i][value] = true
 			}
 		}

@@ -191,9 +191,8 @@ func (j *jumpRun) awaitValue(m *membership, value string, partitions ...int32) {
 	j.t.Helper()
 	testkit.Await(j.t, "the record "+value, func() error {
 		records, _, err := m.recordsAfter(0)
-		if slices.ContainsFunc(partitions, func(p int32) bool {
-			return !slices.Contains(valuesIn(records, p), value)
-		}) {
+		lacksValue := func(p int32) bool { return !slices.Contains(valuesIn(records, p), value) }
+		if slices.ContainsFunc(partitions, lacksValue) {
 			return errors.Join(err, fmt.Errorf("the group has read %v", records[:min(len(records), 30)]))
 		}
 		return err

@@ -349,9 +349,8 @@ func TestDamageRightAfterCompactionIsRepairedOrReported(t *testing.T) {
 				testkit.Await(t, "the lost records on the damaged node", func() error {
 					batches, err := n.FileBatches(topic + "-0")
 					// The lost segment starts with the sixth transaction, which was committed.
-					if err == nil && !slices.ContainsFunc(batches, func(b Batch) bool {
-						return b.Base == 5*11 && b.Count > 0
-					}) {
+					isExpected := func(b Batch) bool { return b.Base == 5*11 && b.Count > 0 }
+					if err == nil && !slices.ContainsFunc(batches, isExpected) {
 						err = fmt.Errorf("%s has the batches %v", topic, batches)
 					}
 					return err

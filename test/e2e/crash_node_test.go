@@ -193,9 +193,8 @@ func (n *crashNode) retry(what string, f func(ctx context.Context) error, alread
 		ctx, cancel := context.WithTimeout(n.ctx, crashTryTimeout)
 		defer cancel()
 		err := f(ctx)
-		if err == nil || (retried && slices.ContainsFunc(alreadyDone, func(d error) bool {
-			return errors.Is(err, d)
-		})) {
+		matches := func(d error) bool { return errors.Is(err, d) }
+		if err == nil || (retried && slices.ContainsFunc(alreadyDone, matches)) {
 			return nil
 		}
 		retried = true

@@ -179,9 +179,10 @@ func (w *faultyReturn) settings() ([]string, error) {
 	if brokers := lines[len(lines)-1]; w.guest != 0 && strings.Contains(brokers, fmt.Sprint(w.guest)) {
 		return nil, errors.New("the guest is among the " + brokers)
 	}
-	if i := slices.IndexFunc(lines, func(l string) bool {
+	isUnderReplicated := func(l string) bool {
 		return strings.HasSuffix(l, "in sync") && !strings.HasSuffix(l, "3 in sync")
-	}); i >= 0 {
+	}
+	if i := slices.IndexFunc(lines, isUnderReplicated); i >= 0 {
 		return nil, errors.New(lines[i])
 	}
 	return lines[:len(lines)-1], nil

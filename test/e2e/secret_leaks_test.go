@@ -405,9 +405,10 @@ func (f *leakFixture) createMirrors() {
 		// Wait until the valid mirror runs and the others have failed.
 		log := f.dst.Process().Log()
 		for _, mirror := range []string{"wrong", "scram", "oauth", "talkative", "no-login", "store", "certificate"} {
-			if !slices.ContainsFunc(strings.Split(log, "\n"), func(line string) bool {
+			reportsError := func(line string) bool {
 				return strings.Contains(line, `"mirror": "`+mirror+`"`) && strings.Contains(line, "error")
-			}) {
+			}
+			if !slices.ContainsFunc(strings.Split(log, "\n"), reportsError) {
 				return fmt.Errorf("mirror %s hasn't failed yet", mirror)
 			}
 		}

@@ -228,9 +228,8 @@ func TestStreamsGroupContinuesWithClassicProtocol(t *testing.T) {
 		committing, listErr := w.a.Admin.ListTransactions(w.ctx, nil, []string{"PrepareCommit"})
 		want, sourceErr := w.a.Admin.FetchOffsets(w.ctx, app)
 		got, err := w.b.Admin.FetchOffsets(w.ctx, app)
-		if slices.ContainsFunc(committing.TransactionalIDs(), func(id string) bool {
-			return strings.HasPrefix(id, app)
-		}) ||
+		belongsToApp := func(id string) bool { return strings.HasPrefix(id, app) }
+		if slices.ContainsFunc(committing.TransactionalIDs(), belongsToApp) ||
 			!reflect.DeepEqual(want.KOffsets(), got.KOffsets()) {
 			err = errors.Join(err, fmt.Errorf("committing %v, offsets %v, want %v", committing, got, want))
 		}

@@ -223,9 +223,10 @@ func (w *fedTarget) requireNoTrace(topics ...string) {
 	w.t.Helper()
 	testkit.Await(w.t, "a target without the guest", func() error {
 		lines, err := w.onTarget.targetSettings(topics...)
-		if all := strings.Join(lines, "\n"); err == nil &&
-			(!strings.HasSuffix(all, fmt.Sprint("brokers ", w.onTarget.source.IDs())) ||
-				strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")) {
+		all := strings.Join(lines, "\n")
+		hasGuest := !strings.HasSuffix(all, fmt.Sprint("brokers ", w.onTarget.source.IDs()))
+		hasLock := strings.Contains(all, "gzip") || strings.Contains(all, "min.insync")
+		if err == nil && (hasGuest || hasLock) {
 			err = errors.New(all)
 		}
 		return err

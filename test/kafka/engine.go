@@ -63,13 +63,8 @@ func startEngine(tb testing.TB, v Version, class string, source []byte, flags ..
 	tb.Cleanup(func() { _ = e.commands.Close() })
 	// Spark refuses to start with less than 450 MiB of heap.
 	flags = append(flags, "-Xmx640m", "-Djava.io.tmpdir="+dir, "-cp", jars+":"+classes, class, e.commands.Name())
-	if e.Process, err = proc.Start(proc.Spec{
-		Name: class,
-		Path: "java",
-		Args: jvmFlags(jars, flags...),
-		Dir:  dir,
-		Log:  e.out,
-	}); err != nil {
+	spec := proc.Spec{Name: class, Path: "java", Args: jvmFlags(jars, flags...), Dir: dir, Log: e.out}
+	if e.Process, err = proc.Start(spec); err != nil {
 		tb.Fatal(err)
 	}
 	tb.Cleanup(func() {

@@ -124,12 +124,8 @@ func StartJava(ctx context.Context, dir string, jobs ...JavaJob) (*Java, error) 
 		}
 		args = append(args, job.args()...)
 	}
-	if j.Process, err = proc.Start(proc.Spec{
-		Name: "java clients",
-		Path: "java",
-		Args: jvmFlags(jars, args...),
-		Log:  j.out,
-	}); err != nil {
+	spec := proc.Spec{Name: "java clients", Path: "java", Args: jvmFlags(jars, args...), Log: j.out}
+	if j.Process, err = proc.Start(spec); err != nil {
 		return nil, err
 	}
 	return j, nil

@@ -404,9 +404,8 @@ func (s *site) notePoints(m client.MirrorStatus) {
 func (m *move) mayLosePoint(t *team) bool {
 	limit := t.pointAt.Add(55 * time.Second)
 	for _, topic := range t.transactionalTopics() {
-		if m.lostAt().After(limit) && slices.ContainsFunc(m.to.source.recordsOf(topic), func(r record) bool {
-			return r.transactional && r.known.After(limit)
-		}) {
+		isLate := func(r record) bool { return r.transactional && r.known.After(limit) }
+		if m.lostAt().After(limit) && slices.ContainsFunc(m.to.source.recordsOf(topic), isLate) {
 			return true
 		}
 	}
@@ -452,9 +451,8 @@ func (m *move) checkRollback(v violation) {
 		return
 	}
 	s.checked(ruleRollback)
-	if plain := slices.DeleteFunc(slices.Clone(v.records), func(r record) bool {
-		return r.transactional
-	}); len(plain) > 0 && !m.rewinds(v.topic) {
+	isTransactional := func(r record) bool { return r.transactional }
+	if plain := slices.DeleteFunc(slices.Clone(v.records), isTransactional); len(plain) > 0 && !m.rewinds(v.topic) {
 		s.violate(v, "%s has lost %s without a transaction", v.topic, describe(plain))
 	}
 	// The ledger keeps a record that an earlier truncation has removed for as long as compaction can explain its

@@ -122,9 +122,9 @@ func (l sighting) checkLimits() {
 	if at := l.asked.Add(-longest); at.After(s.completeAt) {
 		s.completeAt = at
 	}
-	if f, found := protection.Find(l.status.Findings, protection.KindProgressAhead); found && f.Risk &&
-		!f.Since.IsZero() && f.Since.Before(s.overdueFrom().Add(s.outageBefore(f.Since))) &&
-		f.Since.After(s.completeAt) {
+	f, found := protection.Find(l.status.Findings, protection.KindProgressAhead)
+	hasMovedOn := found && f.Risk && !f.Since.IsZero()
+	if hasMovedOn && f.Since.Before(s.overdueFrom().Add(s.outageBefore(f.Since))) && f.Since.After(s.completeAt) {
 		s.violate(v, "the copy was complete at %.3f, but progress no longer waits: %s",
 			s.completeAt.Sub(s.began).Seconds(), f)
 	}

@@ -40,8 +40,8 @@ func findFeeds(view *kraft.Snapshot, originals map[string]kraft.Original, chosen
 		original, stored := originals[name]
 		for n := range t.Partitions {
 			for _, id := range view.Partitions[messages.TopicPartition{Topic: name, Partition: n}].Replicas {
-				if (stored && id == original.Guest) ||
-					(!stored && (id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id))) {
+				looksLikeGuest := id == chosen || view.Brokers[id].Guest || kraft.IsDefaultGuestID(id)
+				if (stored && id == original.Guest) || (!stored && looksLikeGuest) {
 					guest = id
 				}
 			}
@@ -80,8 +80,8 @@ func (p *promotion) awaitLoss(ctx context.Context) (view *kraft.Snapshot, feeds 
 		feeds = findFeeds(view, p.originals, p.Guest)
 		lost := lostGuests(view, feeds, p.Guest)
 		waited := p.Clock.Now().Sub(p.began)
-		if len(lost) == len(feeds) || (len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)) ||
-			waited >= guestPatience {
+		canChoose := len(lost) > 0 && (p.Guest >= 0 || waited >= sessionTimeout)
+		if len(lost) == len(feeds) || canChoose || waited >= guestPatience {
 			return view, feeds, nil
 		}
 		if !announced {
@@ -212,10 +212,8 @@ func (p *promotion) selectTopics(view *kraft.Snapshot, topics []string) error {
 		p.topics[name] = true
 		p.result.CompleteAt[name] = at
 		for n := range view.Topics[name].Partitions {
-			if part := view.Partitions[messages.TopicPartition{
-				Topic:     name,
-				Partition: n,
-			}]; p.lacksCompleteReplica(part) {
+			tp := messages.TopicPartition{Topic: name, Partition: n}
+			if part := view.Partitions[tp]; p.lacksCompleteReplica(part) {
 				unclean = append(unclean, part.TopicPartition.String())
 			}
 		}

@@ -128,7 +128,8 @@ func Open(o Options) (*Guard, error) {
 	// If the boot ID is unreadable, every start counts as a reboot.
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	g := &Guard{opts: o, file: file, wake: make(chan struct{}, 1), stop: func() {}}
-	if g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot)); g.mayHaveLostWrites {
+	g.mayHaveLostWrites = p.Unsynced && (p.Boot == "" || p.Boot != string(boot))
+	if g.mayHaveLostWrites {
 		clear(p.Groups)
 		clear(p.Delivered)
 		clear(p.Peers)

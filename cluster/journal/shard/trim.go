@@ -189,8 +189,11 @@ func (s *Shard) carryAndPurge(
 			return fmt.Errorf("prepare a trim of journal shard %d: %w", s.id, err)
 		}
 	}
-	if err := s.stream.Purge(ctx, last); err != nil || !canExpand || (extra == 0 && mark.CarriedBytes == 0) {
+	if err := s.stream.Purge(ctx, last); err != nil {
 		return err
+	}
+	if !canExpand || (extra == 0 && mark.CarriedBytes == 0) {
+		return nil
 	}
 	return w.SetExtraCapacity(ctx, mark.CarriedBytes)
 }

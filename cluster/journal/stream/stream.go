@@ -251,9 +251,10 @@ func (st *Stream) create(ctx context.Context, o Options) error {
 func (st *Stream) adoptExisting(ctx context.Context, info *jetstream.StreamInfo) error {
 	c := info.Config
 	want := st.config(Options{})
-	if len(c.Subjects) != 1 || c.Subjects[0] != st.subject || c.RePublish == nil ||
-		c.RePublish.Destination != st.follow ||
-		c.Discard != jetstream.DiscardNew || c.MaxAge != 0 || !c.AllowDirect {
+	hasSubject := len(c.Subjects) == 1 && c.Subjects[0] == st.subject
+	servesFollowers := c.RePublish != nil && c.RePublish.Destination == st.follow && c.AllowDirect
+	keepsMessages := c.Discard == jetstream.DiscardNew && c.MaxAge == 0
+	if !hasSubject || !servesFollowers || !keepsMessages {
 		return fmt.Errorf("%w: stream %s was not created by Kagami", cluster.ErrBadOption, st.stream)
 	}
 	if c.MaxBytes == want.MaxBytes && c.Duplicates == want.Duplicates {

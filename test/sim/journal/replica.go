@@ -211,11 +211,8 @@ func (r *replica) Execute(position int64, op journal.Operation) (catchup.Outcome
 	}
 	switch op.Kind {
 	case journal.OpAppend:
-		if err := r.log.append(batch{
-			base: r.state.LogEnd,
-			end:  next.LogEnd,
-			id:   decodeProposalID(op.Batches),
-		}); err != nil {
+		appended := batch{base: r.state.LogEnd, end: next.LogEnd, id: decodeProposalID(op.Batches)}
+		if err := r.log.append(appended); err != nil {
 			w.fail("node %d: %s: %v", r.n.id, r.key, err)
 		}
 	case journal.OpCommit:

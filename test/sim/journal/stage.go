@@ -242,9 +242,8 @@ func (r *replica) commit(position int64, op journal.Operation) bool {
 	})
 	if i < 0 {
 		w.count.missedCommits++
-		if slices.ContainsFunc(l.promises, func(p promise) bool {
-			return p.id == op.Digest || p.position >= position
-		}) {
+		conflicts := func(p promise) bool { return p.id == op.Digest || p.position >= position }
+		if slices.ContainsFunc(l.promises, conflicts) {
 			w.fail("node %d lost batch %d of %s, which it had acknowledged", r.n.id, op.Digest, r.key)
 		}
 		return false

@@ -233,9 +233,8 @@ func (sim *simulation) carry(shard int, keep uint64) {
 		if shardOf(p.key) != shard || !slices.ContainsFunc(p.replicas, passed) {
 			continue
 		}
-		if others := slices.DeleteFunc(sim.otherReplicas(p.key, nil), func(n *node) bool {
-			return passed(n.id)
-		}); !sim.holdAll(p, others) {
+		hasPassed := func(n *node) bool { return passed(n.id) }
+		if others := slices.DeleteFunc(sim.otherReplicas(p.key, nil), hasPassed); !sim.holdAll(p, others) {
 			keys = append(keys, p.key)
 		}
 	}
