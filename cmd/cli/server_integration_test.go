@@ -67,6 +67,10 @@ func runTransformLoop(ctx context.Context, addr, id string, errs *atomic.Int64, 
 
 // Two transactional consume-transform-produce loops run while the node is repeatedly killed. A
 // read_committed consumer sees each input exactly once.
+//
+// One run had no output before the first kill. The cause is unknown, and about 1,450 repetitions of that phase passed.
+// An open transaction or a dead member alone cannot explain it, because both time out long before the wait does. If it
+// recurs, the logs that a failure prints show whether the group, the transactions or the reader stood still.
 func TestTxnExactlyOnceUnderKill(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

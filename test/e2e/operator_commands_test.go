@@ -49,6 +49,8 @@ func (l commandLine) option(name string) string {
 
 // unattended returns the line with --yes and --json, if the command has those options. It also accepts the one risk
 // that every plan has, because an interrupted reversal would otherwise never get beyond its plan.
+// That risk is real: the clusters have separate listeners for clients and brokers, and the guest offers only the
+// latter.
 func (l commandLine) unattended() string {
 	switch verb := l.verb(); {
 	case verb == "status", verb == "audit", strings.HasPrefix(verb, "mirror "):

@@ -15,6 +15,7 @@ import (
 
 // incident is a disaster or a mistake. It strikes the mirror's present source, which is C on a part of the way home.
 // When cause returns, all clusters are running.
+// None is lost for good, because every seed must end on its first clusters, where the oracle accounts for each record.
 type incident struct {
 	name        string
 	cause       func(*operator)

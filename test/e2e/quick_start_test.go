@@ -49,6 +49,7 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 		{`echo new | kagami topic produce orders -b c:9092
 			echo "$(kagami topic consume orders -b c:9092 --group orders-app | wc -l) records left."`,
 			"61 records left."},
+		// The advice gains --no-target once A counts as down, which may or may not have happened by now.
 		{"kagami status # exits with 1", "You have no standby\nkagami reverse"},
 		{"restore-a\nkagami reverse --target a:9092\nkagami status --wait 5m", "is protected"},
 	}

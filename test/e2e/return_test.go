@@ -418,7 +418,8 @@ func (w *roundTrip) checkRefusals() {
 		refused = w.runJSON(1, mirror, "reverse --yes", acceptAnyRisk, "--topics", strings.Join(topics, ","))
 		return strings.Contains(strings.Join(refused.Refusals, "\n"), "producers are writing")
 	}, "a write during the three seconds for which a plan watches the target")
-	// The records of the open transaction count as recent writes for a while.
+	// The records of the open transaction count as recent writes for a while, so this refusal depends on how long the
+	// steps above have taken.
 	refused.Refusals = slices.DeleteFunc(refused.Refusals, func(text string) bool {
 		return strings.HasPrefix(text, "clients have recently written") && strings.HasSuffix(text, ": "+open)
 	})

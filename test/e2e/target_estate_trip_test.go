@@ -183,6 +183,7 @@ func (r *estateTrip) continueOn(site estateSite) {
 
 // endPendingOffsets waits until the transactions that committed offsets before a cluster's crash have timed out. Kafka
 // often leaves one of them hanging, which the status reports and the operator must abort.
+// The test does not check whose transaction that is, because Kagami commits offsets on a target without transactions.
 func (r *estateTrip) endPendingOffsets(site estateSite) {
 	testkit.Await(r.t, "the end of the transactions in "+messages.ConsumerOffsetsTopic, func() error {
 		others, err := abortTransactions(r.ctx, r.t, site.cluster.Bootstrap(), messages.ConsumerOffsetsTopic,

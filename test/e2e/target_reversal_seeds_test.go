@@ -45,6 +45,9 @@ var reversalSteps = []reversalStep{
 // reversalSeed moves the applications from the Kafka cluster A to C while others still write to A, reverses the mirror
 // and switches back. Its number chooses the kind of move, and every second step for a fault, so that six consecutive
 // even seeds have a fault in each step after each kind of move. The rest is random, including faults in further steps.
+//
+// It applies none of the [targetChanges], which need the racks, controllers and users of [startAdministeredTarget].
+// Here both clusters take both roles, and one has a single broker.
 type reversalSeed struct {
 	toC, toA *targetSeed
 	number   int
@@ -95,7 +98,9 @@ func (s *reversalSeed) run() {
 	for _, step := range s.faulty {
 		s.hold(step)
 	}
-	// The applications still run on A, so the plan can name their open transactions as a risk.
+	// The applications still run on A, so the plan can name their open transactions as a risk. Other risks depend on
+	// the moment at which a command is repeated after a fault. The seeds therefore do not notice a false risk, which
+	// the tests in target_survey_test.go and TestOperatorSeeds do.
 	options := []string{"--yes", "--lock-out-writers", acceptAnyRisk, w.settings}
 	if w.random.IntN(3) == 0 {
 		w.t.Log("reverse without a target, and add one")

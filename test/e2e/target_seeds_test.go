@@ -224,6 +224,7 @@ func (s *targetSeed) startApplications() (stop func()) {
 }
 
 // abortOpenTransactions ends what the stopped applications have left open on the source.
+// A new epoch is not always enough, because a crash of the source can leave one of their transactions hanging.
 func (s *targetSeed) abortOpenTransactions() {
 	for _, id := range s.topics[1:] {
 		testkit.Await(s.t, "a new epoch of "+id, func() error {

@@ -73,6 +73,7 @@ func (w *world) runHour(hour int) {
 	case hour%6 == 3:
 		w.removeExtraTopics()
 	case hour%6 == 5:
+		// The link is cut and not merely slow, because the oracle takes a disaster to mean that the source is lost.
 		m := &move{to: w.b, teams: w.teams, disaster: w.b.impairLink(untilRepaired, memnet.Link{Cut: true})}
 		w.wait(d)
 		m.failOver(nil)

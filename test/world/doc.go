@@ -75,4 +75,8 @@
 //	              the readable records that it has removed and that the source did not have.
 //
 // known_test.go lists the violations that are tolerated until the product is fixed.
+// Where a rule does not apply by design, a comment beside its check says why.
+//
+// No scenario has a target or a return, because their guest joins the KRaft quorum of Apache Kafka, which cannot run on
+// virtual time. The simulation in package fsm/feed and the seeds in test/e2e cover those.
 package world

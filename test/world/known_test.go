@@ -15,7 +15,7 @@ type knownFailure struct {
 	reproduce func(*world)
 }
 
-// knownFailures is the only place that excuses a violation. When you fix one, remove its entry and keep its
+// knownFailures excuses the violations that are faults. When you fix one, remove its entry and keep its
 // reproduction as a test.
 func knownFailures() []knownFailure { return []knownFailure{} }
 

@@ -28,7 +28,8 @@ var actsSoon = []string{"log.retention.check.interval.ms=5000", "log.cleaner.bac
 
 func rewindSteps() []step {
 	canRewind := func(t *team) bool { return t.window > 0 && canFailOver(t) }
-	canErr := func(t *team) bool { return isBusy(t) && t.c == nil } // nothing would undo the mistakes on C
+	// A rewind of B does not undo the mistakes on C, so a later failover to C would lack records.
+	canErr := func(t *team) bool { return isBusy(t) && t.c == nil }
 	return []step{
 		{name: "rewind", weight: essentialWeight, rewinds: true, applies: canRewind, take: (*team).rewindRandomly},
 		{

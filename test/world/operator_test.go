@@ -591,6 +591,8 @@ func (s *site) followAdvice() {
 			s.mustRun("waive %s:%s", f.Kind, f.Topics[0])
 		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort,
 			f.Kind == protection.KindOldSourceWrites && s.source.hadLateClient:
+			// These events stay until they are waived. The use of an old source is expected only after checkLateClient,
+			// which writes or commits there on purpose.
 			s.mustRun("waive %s:%s", f.Kind, f.Event)
 		}
 	}

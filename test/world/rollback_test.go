@@ -618,6 +618,9 @@ func TestFailoverNamesAGroupWhoseFirstOffsetsWait(t *testing.T) {
 
 // The restored source writes the copier's next commits at offsets of __consumer_offsets that the mirror has already
 // read.
+//
+// The source is Kagami, because virtual time can place the loss between two of the mirror's reads. No test repeats this
+// with Apache Kafka.
 func TestPointHasTheCommitsThatFollowALossOfInternalRecords(t *testing.T) {
 	for name, regrows := range sample.Rows(map[string]bool{
 		"the log is still shorter": false, "the log has grown again": true,

@@ -12,4 +12,7 @@
 //
 // Logs, checkpoints and the controller are models. They omit compaction, producer sequence numbers,
 // heartbeat timeouts, unclean elections, truncations that fail partway and failures of the checkpoint file.
+// The model's controller changes a replica set in one step, and does not record which replicas it has added. Unit tests
+// in cluster/reconcile and cluster/replica therefore check that such a replica never starts empty. They also check that
+// for one whose buffer was lost in a restart, which no seed is required to reach.
 package simjournal
