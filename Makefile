@@ -164,7 +164,8 @@ check: format lint test-race
 
 ## format: fail if a Go file is not formatted, or has a line over 120 columns that can be wrapped. FIX=1 corrects both.
 format:
-	@out=$$($(GO) run $(GOLINES) $(if $(FIX),--write-output,--list-files) $$(git ls-files '*.go')) || exit; \
+	@out=$$($(GO) run $(GOLINES) $(if $(FIX),--write-output,--list-files) \
+	  $$(git ls-files --cached --others --exclude-standard '*.go')) || exit; \
 	  if [ -n "$$out" ]; then echo "not formatted (run make format FIX=1):"; echo "$$out"; exit 1; fi
 
 ## vet: go vet, with the build tags of all tests

@@ -5,10 +5,18 @@
 // to [Feed.Done]. [Feed.Fetch] decides the response to one of the target's brokers.
 //
 //	feed.go          the inputs, and the order of a decision's steps
+//	actions.go       what the caller carries out
 //	agenda.go        the actions that a decision starts, at most one of each kind at a time
 //	topics.go        the states of a topic, its creation and its deletion
 //	partitions.go    the states in which the guest takes, leads and leaves a partition
-//	compare.go       where a log of the target differs from the local one
+//	placement.go     the hosts of new partitions
+//	replicas.go      reassignments, and brokers that are cordoned or unregistered
+//	leader.go        the high watermark and the ISR of a partition that the guest leads
+//	in_sync.go       when the next host may restart
+//	lineage.go       the leader epoch that each offset has on the target
+//	rewrite.go       how a local batch becomes the target's
+//	compar*.go       where a log of the target differs from the local one
+//	count.go         how many records an adoption affects
 //	adopt.go         what the target keeps of a topic that it had before
 //	adopt_order.go   the order of an adoption, which leaves one usable copy at every moment
 //	adopt_groups.go  the offsets that the target had in adopted topics

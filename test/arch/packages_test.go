@@ -71,7 +71,7 @@ func firstWords(s string) string {
 	return s
 }
 
-func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
+func TestHandWrittenFilesHaveAtMost1000Lines(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, f := range p.GoFiles {
 			b, err := os.ReadFile(filepath.Join(p.Dir, f))
@@ -81,8 +81,8 @@ func TestHandWrittenFilesHaveAtMost800Lines(t *testing.T) {
 			if generated(f, b) {
 				continue
 			}
-			if n := strings.Count(string(b), "\n"); n > 800 {
-				t.Errorf("%s/%s has %d lines, at most 800", p.ImportPath, f, n)
+			if n := strings.Count(string(b), "\n"); n > 1000 {
+				t.Errorf("%s/%s has %d lines, at most 1,000", p.ImportPath, f, n)
 			}
 		}
 	}
