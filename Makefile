@@ -290,9 +290,18 @@ chaos:
 	  $(GO) test -vet=off -tags integration -count=1 -p 1 -timeout 0 -v \
 	  -run '^(TestInvariantsHoldUnderRandomFaults|TestReplicasSurviveRandomFaults)$$' ./test/chaos ./cluster/replica
 
+RELEASE_TAG = $(shell git tag --points-at HEAD 'v[0-9]*' 2>/dev/null)
+
 ## release: archives, deb and rpm packages and checksums in dist/. A commit without a version tag gets a snapshot version.
-release:
-	$(RELEASER) release --clean $(if $(shell git tag --points-at HEAD 'v[0-9]*'),,--snapshot)
+release: $(if $(RELEASE_TAG),latest-go)
+	$(RELEASER) release --clean $(if $(RELEASE_TAG),,--snapshot)
+
+# The binaries contain Go's standard library, so a tagged release needs its latest security fixes.
+.PHONY: latest-go
+latest-go:
+	@have=$$($(GO) env GOVERSION); series=$${have%.*}; \
+	  want=go$$($(GO) list -m -f '{{.Version}}' go@$${series#go}) || exit; \
+	  if [ "$$have" != "$$want" ]; then echo "$$have is out of date; set GOTOOLCHAIN=$$want"; exit 1; fi
 
 # GoReleaser calls this target for the generated files that it packages.
 release-files: build

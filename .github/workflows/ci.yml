@@ -31,6 +31,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          check-latest: true
       - run: .ci/run
 
   vulnerabilities:
@@ -75,6 +76,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          check-latest: true
           cache: false # root has its own caches
       - name: Free disk space for the soak test
         if: matrix.part == 'soak'
