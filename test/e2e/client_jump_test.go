@@ -23,13 +23,13 @@ const jumpHead = jumpHeading + `
 <!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 go test -tags integration ./test/e2e -run TestClientsCrossTheOffsetJump -->
 
 Each client resumes a group after ` + "`kagami failover`" +
-	`, across the [offset jump](../design/safety.md#the-offset-jump). The test does so on three Kagami nodes
-and on a target of Apache Kafka 4.4, with and without a new segment at the failover, and both before and after the first new record.
-A result holds in all of those eight cases.
+	`, across the [offset jump](../design/safety.md#the-offset-jump). The
+test does so on three Kagami nodes and on a target of Apache Kafka 4.4, with and without a new segment at the failover,
+and both before and after the first new record. A result holds in all of those eight cases.
 
 - **continues**: The application gets each remaining record and each new one once, in order.
-- **gets the marker**: It also gets the failover's MIRROR_PID_RESET as a record, once in each partition. The key is the four bytes 0, 0, 0, 7.
-  The same happens to a group that has no offset in a partition and starts at its beginning.
+- **gets the marker**: It also gets the failover's MIRROR_PID_RESET as a record, once in each partition. The key is the
+  four bytes 0, 0, 0, 7. The same happens to a group that has no offset in a partition and starts at its beginning.
 
 | Client | Version | Caught-up group | Group that is behind |
 | --- | --- | --- | --- |

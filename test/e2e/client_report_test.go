@@ -20,28 +20,29 @@ const clientsHead = `# Client compatibility
 
 <!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 go test -tags integration ./test/e2e -run TestClientMatrix -->
 
-The clients below run unmodified against Kagami. The integration test TestClientMatrix generates this table and fails if its
-results change. It reads produced records back with both franz-go and kcat, and checks their partitions, offsets and order.
+The clients below run unmodified against Kagami. The integration test TestClientMatrix generates this table and fails if
+its results change. It reads produced records back with both franz-go and kcat, and checks their partitions, offsets and
+order.
 
 Each feature is tested as follows:
 
 - **produce**: The client writes 20 records with keys and headers in each compression codec that it supports.
-- **idempotent produce**: A proxy drops Produce responses after the records are stored. The client's retries must not duplicate
-  or reorder records.
-- **transactions**: The client commits and aborts transactions, commits offsets within them, and is fenced by a second producer.
-  The proxy drops one response of each type that the client retries.
+- **idempotent produce**: A proxy drops Produce responses after the records are stored. The client's retries must not
+  duplicate or reorder records.
+- **transactions**: The client commits and aborts transactions, commits offsets within them, and is fenced by a second
+  producer. The proxy drops one response of each type that the client retries.
 - **group**: Two members join and leave while records arrive. The group must consume and commit every record.
-- **admin**: The client creates, alters, describes and deletes topics, configs, records, offsets and groups. A second client
-  verifies the results.
-- **client quota**: The client exceeds its produce and fetch quotas. Its metrics must show throttling, and its throughput must
-  stay below twice the quota.
+- **admin**: The client creates, alters, describes and deletes topics, configs, records, offsets and groups. A second
+  client verifies the results.
+- **client quota**: The client exceeds its produce and fetch quotas. Its metrics must show throttling, and its
+  throughput must stay below twice the quota.
 - **kafka-...**: The command-line tool from that Kafka release must produce correct results and log no warnings.
 
 "Not offered" means that the client lacks the feature.
 
-TestClientsReadEveryLogShape checks that each client reads the same records from Kagami as from Kafka, in logs with compaction
-gaps, empty batches, aborted transactions, failover markers, and a log start inside a batch. segmentio/kafka-go does not filter out
-aborted records or control records on either cluster.
+TestClientsReadEveryLogShape checks that each client reads the same records from Kagami as from Kafka, in logs with
+compaction gaps, empty batches, aborted transactions, failover markers, and a log start inside a batch.
+segmentio/kafka-go does not filter out aborted records or control records on either cluster.
 
 `
 

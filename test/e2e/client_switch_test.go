@@ -27,18 +27,20 @@ import (
 const switchHead = switchHeading + `
 <!-- Generated. Run: KAGAMI_CLIENTS_WRITE=1 make client-switch -->
 
-Each client runs against Apache Kafka 4.4 through one bootstrap address. The test withholds Kafka's Produce responses until
-their records are copied, kills Kafka, fails over, and points that address at Kagami, as a DNS change would. The brokers of the two clusters
-have different addresses. After an error, the application aborts its transaction, if any, and retries with the same client instance.
+Each client runs against Apache Kafka 4.4 through one bootstrap address. The test withholds Kafka's Produce responses
+until their records are copied, kills Kafka, fails over, and points that address at Kagami, as a DNS change would. The
+brokers of the two clusters have different addresses. After an error, the application aborts its transaction, if any,
+and retries with the same client instance.
 
 - **continues**: Within two minutes, a producer writes or commits new records. A consumer reads and commits new records,
   and neither skips a record nor repeats one below its mirrored offset.
 - **restart**: The client did not recover in that time. Create a new instance.
 - **duplicates**: Records that are in the log twice, because the producer has retried them on Kagami. Only an idempotent
-  producer can avoid them. kcat and sarama run with idempotence, which is not their default. kafkajs and segmentio/kafka-go run without it.
+  producer can avoid them. kcat and sarama run with idempotence, which is not their default. kafkajs and
+  segmentio/kafka-go run without it.
 
-Transactional IDs are not mirrored, so a transactional producer gets INVALID_PRODUCER_ID_MAPPING, which most clients treat
-as fatal. kcat's consumer keeps reading, but does not reconnect to its group coordinator and cannot commit.
+Transactional IDs are not mirrored, so a transactional producer gets INVALID_PRODUCER_ID_MAPPING, which most clients
+treat as fatal. kcat's consumer keeps reading, but does not reconnect to its group coordinator and cannot commit.
 
 | Client | Version | Settings | Producer | Transactional producer | Consumer, classic | Consumer, KIP-848 |
 | --- | --- | --- | --- | --- | --- | --- |

@@ -24,9 +24,10 @@ const enginesSection = `
 ## Flink and Spark
 
 The tests of ` + "`make flink-spark`" +
-	` move jobs from Apache Kafka to three Kagami nodes, and require these results. They use Flink 2.2.1 with
-Kafka connector 5.0.0, and Spark 3.5.10. The exactly-once job has three sink tasks. It runs on Kafka 4.4 and 3.9, and on 4.4 also with
-the transaction naming strategy POOLING. The [failover runbook](../how-to/failover.md#flink-and-spark) has the steps.
+	` move jobs from Apache Kafka to three Kagami nodes, and require these results. They use
+Flink 2.2.1 with Kafka connector 5.0.0, and Spark 3.5.10. The exactly-once job has three sink tasks. It runs on Kafka
+4.4 and 3.9, and on 4.4 also with the transaction naming strategy POOLING. The
+[failover runbook](../how-to/failover.md#flink-and-spark) has the steps.
 
 | Job | Restored from | Result |
 | --- | --- | --- |
