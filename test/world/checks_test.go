@@ -70,7 +70,7 @@ func TestAutomaticTopicsAreNotedUntilTheyAreEnabled(t *testing.T) {
 		w.runAsPrinted(check, "kafka-configs")
 		w.runAsPrinted(report, "kafka-configs")
 		require.True(t, w.b.createsAutomatically("first.DLT"))
-		require.False(t, w.b.createsAutomatically("third.DLT"), "selected by the mirror")
+		require.False(t, w.b.createsAutomatically("third.DLT"), "the mirror selects it")
 		require.NotContains(t, w.b.mustRun("failover --yes --topics third").out, note)
 		require.True(t, w.b.createsAutomatically("third.DLT"), "all topics have failed over")
 	})
