@@ -154,7 +154,7 @@ func (p *Partition) onNotification(in Input, env Env) {
 		if failed {
 			d := eventDetails{by: in.By, force: in.Force}
 			if in.Force {
-				d.auditName = "recover --force"
+				d.auditName = forcedRecoveryName
 			}
 			p.fireEvent(EventRecover, env, d)
 		}

@@ -1,5 +1,10 @@
 package messages
 
+import (
+	"fmt"
+	"strings"
+)
+
 // RestorePoint is what a failover would have left of a mirror's topics at one moment. See docs/design/rewind.md.
 // Its times are Unix milliseconds on this cluster's clock.
 type RestorePoint struct {
@@ -154,5 +159,13 @@ type Rewind struct {
 	Topics map[string]RewindTopic
 }
 
-// RewindFailure is part of the error of a partition that stays read-only because it cannot reach its restore point.
-const RewindFailure = "the log cannot reach the restore point"
+// rewindFailure is stored with the state of a partition, and read by the clients of other builds.
+const rewindFailure = "the log cannot reach the restore point"
+
+// RewindError returns the error of a partition that stays read-only because it cannot reach its restore point.
+func RewindError(cause error) error {
+	return fmt.Errorf("%s: %w; repair that and repeat the command, or add --accept-data-loss", rewindFailure, cause)
+}
+
+// IsRewindError reports whether a partition's error, of which only the text is stored, wraps a [RewindError].
+func IsRewindError(text string) bool { return strings.Contains(text, rewindFailure) }

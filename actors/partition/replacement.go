@@ -8,10 +8,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
-	"strings"
 
 	"go.uber.org/zap"
 
@@ -20,9 +18,6 @@ import (
 	"kagami/messages"
 	"kagami/messages/batch"
 )
-
-// unfinishedCopyDetail begins the detail of the entry in which a stop sets aside what had been copied again.
-const unfinishedCopyDetail = "the unfinished copy"
 
 // isCopiedAgain reports whether the records of a removal are expected back from the source.
 func isCopiedAgain(reason messages.RemovalReason) bool {
@@ -106,7 +101,7 @@ func planRestoration(replica Replica, p messages.Progress) restoration {
 	entry, _ := replica.Quarantined(0, func(e messages.QuarantineEntry) bool {
 		// The quarantine can also have the entries of earlier replacements.
 		isOwn := e.EndOffset == r.End || e.Time.UnixMilli() >= r.Since-messages.ClockSkewMillisMax
-		return isOwn && isCopiedAgain(e.Reason) && !strings.HasPrefix(e.Detail, unfinishedCopyDetail)
+		return isOwn && isCopiedAgain(e.Reason) && !isUnfinishedCopy(e)
 	})
 	from := max(r.Start, state.LogStart)
 	// Only a reversal's batches can be given the source's producer IDs, so only they can continue its transactions.
@@ -236,10 +231,7 @@ func (w worker) restore(ctx context.Context, plan restoration, r messages.Replac
 
 // setCopyAside quarantines the log from plan.from on, unless an earlier attempt has. The result matches that entry.
 func (w worker) setCopyAside(ctx context.Context, plan restoration) (func(messages.QuarantineEntry) bool, error) {
-	why := messages.Removal{
-		Reason: messages.RemovalRecopy,
-		Detail: fmt.Sprintf("%s that a stop has merged with the entry %s", unfinishedCopyDetail, plan.entry.ID),
-	}
+	why := messages.Removal{Reason: messages.RemovalRecopy, Detail: unfinishedCopyDetail(plan.entry.ID)}
 	match := func(e messages.QuarantineEntry) bool { return e.Detail == why.Detail }
 	if earlier, _ := w.replica.Quarantined(0, match); earlier.ID != "" || w.replica.State().End <= plan.from {
 		return match, nil

@@ -62,15 +62,6 @@ func (w worker) fedPartition(r messages.TopicReversal) messages.TargetPartition 
 	return r.Fed[w.tp.Partition]
 }
 
-// reversalDetail labels the quarantine entry with a replaced log. Only one that is known to be the source's can be used
-// for a refill.
-func reversalDetail(r messages.TopicReversal, refills bool) string {
-	if refills {
-		return fmt.Sprintf("the former target %s has these records, and the log is refilled from here", r.ID)
-	}
-	return fmt.Sprintf("the former target %s has these records, and they are copied from there", r.ID)
-}
-
 // replaceLog performs LOG_TRUNCATION after a reversal. It can be repeated, because it appends nothing.
 func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicReversal, grant *removalGrant) fsm.Input {
 	source := w.manager.config.Source

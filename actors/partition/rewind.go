@@ -7,10 +7,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"kagami/fsm/cut"
-	"kagami/internal/timefmt"
 	"kagami/messages"
 )
 
@@ -36,7 +34,7 @@ func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollba
 		w.notePoint(-1)
 		return nil, nil
 	case !ok:
-		return nil, rewindError(errNoRestorePoint)
+		return nil, messages.RewindError(errNoRestorePoint)
 	}
 
 	p := then.Partition(w.tp.Partition)
@@ -54,17 +52,8 @@ func (w worker) rewindFor(ctx context.Context, stop messages.TopicStop) (*rollba
 		Until:     &p.Until,
 		Log:       r,
 	}
-	r.why = messages.Removal{
-		Reason: messages.RemovalRollback,
-		Detail: fmt.Sprintf("the failover at %s rewound the topic to %s",
-			stopTime(stop), timefmt.Time(time.UnixMilli(stop.RewindTo))),
-	}
+	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: rewindDetail(stop)}
 	return r, nil
-}
-
-func rewindError(cause error) error {
-	return fmt.Errorf("%s: %w; repair that and repeat the command, or add --accept-data-loss",
-		messages.RewindFailure, cause)
 }
 
 // checkRewind counts what the rewind is about to remove, or returns -1 if the quarantine has to tell. It fails if the

@@ -4,17 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"slices"
-	"time"
 
 	"go.uber.org/zap"
 
 	"kagami/fsm"
 	"kagami/fsm/cut"
 	"kagami/fsm/rewind"
-	"kagami/internal/timefmt"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -78,17 +75,8 @@ func (w worker) rollbackFor(ctx context.Context) (*rollback, error) {
 
 	r := &rollback{worker: w, ctx: ctx, at: point[t.Name].At, partial: partial}
 	r.plan = cut.Rollback{Partition: entry, Overrun: w.lag.DueStart() > entry.End, Log: r}
-	r.why = messages.Removal{
-		Reason: messages.RemovalRollback,
-		Detail: fmt.Sprintf("the failover at %s rolled back to the consistent point of %s",
-			stopTime(stop), timefmt.Time(time.UnixMilli(r.at))),
-	}
+	r.why = messages.Removal{Reason: messages.RemovalRollback, Detail: rollbackDetail(stop, r.at)}
 	return r, nil
-}
-
-// stopTime has milliseconds, because it identifies the stop's quarantine entries after a crash.
-func stopTime(stop messages.TopicStop) string {
-	return time.UnixMilli(stop.At).UTC().Format("2006-01-02T15:04:05.000Z")
 }
 
 // noteMissedPoint makes the failover report a partition that has had transactions but is not rolled back.
@@ -124,7 +112,7 @@ func (r *rollback) attempt(step func() error) (err error) {
 				return err
 			}
 		case r.strict:
-			return rewindError(err)
+			return messages.RewindError(err)
 		default:
 			r.manager.config.Log.Error("cannot finish the rollback to the consistent point; "+
 				"exactly-once applications may repeat work, and removed records are in the quarantine",

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm"
 	"kagami/messages"
 )
 
@@ -38,11 +39,11 @@ func commandOf(a *messages.AuditEvent) *Command {
 // recoveryOf returns the command behind a state record, or nil. A recovery changes no metadata, so it has no audit
 // event.
 func recoveryOf(e Event) *Command {
-	if !e.By.IsUser() || !strings.HasPrefix(e.Cause, "recover") {
+	if !e.By.IsUser() || !fsm.StoredCause(e.Cause).IsRecovery() {
 		return nil
 	}
 	a := messages.AuditEvent{Action: messages.ActionRecover}
-	if strings.HasPrefix(e.Cause, "recover --force") {
+	if fsm.StoredCause(e.Cause).IsForced() {
 		a.Accepted = []string{"force"}
 	}
 	return commandOf(&a)

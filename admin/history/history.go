@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"kagami/fsm"
 	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -195,7 +196,8 @@ func (h *History) attachRequester(e Event) Event {
 	if desired := desiredBy[e.Kind]; desired != 0 {
 		h.requests[e.Topic] = request{desired: desired, by: new(e.By)}
 	}
-	if r := h.requests[e.Topic]; strings.HasPrefix(e.Cause, "desired ") && r.desired == desiredBy[requestBehind(e)] {
+	isRequested := fsm.StoredCause(e.Cause).FollowsDesiredState()
+	if r := h.requests[e.Topic]; isRequested && r.desired == desiredBy[requestBehind(e)] {
 		e.For = r.by
 	}
 	return e

@@ -258,7 +258,7 @@ func (f *folding) describe(e Event) string {
 		words = append(words, e.Summary())
 	}
 	if e.Kind == messages.AuditStart {
-		e.Detail, _, _ = strings.Cut(e.Detail, changes.TopicCreated) // the rest differs for each topic
+		e.Detail = changes.OptionsOfStart(e.Detail) // the rest differs for each topic
 	}
 	words = append(words, strings.TrimSpace(e.Detail))
 	by := messages.Requester{}

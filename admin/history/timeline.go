@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
+	"kagami/fsm"
 	"kagami/messages"
 	"kagami/persistence/metadata/changes"
 )
@@ -234,7 +234,7 @@ func requestBehind(e Event) Kind {
 		return ""
 	case e.To == messages.StateStopping.String(), e.To == messages.StateStopped.String():
 		return messages.AuditStop
-	case !strings.HasPrefix(e.Cause, "desired "):
+	case !fsm.StoredCause(e.Cause).FollowsDesiredState():
 		return ""
 	case e.To == messages.StatePausing.String():
 		return messages.AuditPause

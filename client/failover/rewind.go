@@ -118,7 +118,7 @@ func (op *operation) requestRewind(
 func (op *operation) checkRewinding(m client.MirrorStatus, since *time.Time) error {
 	var failed []string
 	for _, p := range m.Details {
-		if p.State != messages.StateStopped.String() && strings.Contains(p.ErrorText, messages.RewindFailure) {
+		if p.State != messages.StateStopped.String() && messages.IsRewindError(p.ErrorText) {
 			failed = append(failed, describeState(p))
 		}
 	}

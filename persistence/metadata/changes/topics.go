@@ -8,8 +8,14 @@ import (
 	"kagami/persistence/metadata"
 )
 
-// TopicCreated begins the part of a start's detail that describes the topic which it has created.
-const TopicCreated = "topic created"
+// topicCreated begins the part of a start's detail that describes the topic which it has created.
+const topicCreated = "topic created"
+
+// OptionsOfStart returns the stored detail of a start without the part that describes its topic.
+func OptionsOfStart(detail string) string {
+	options, _, _ := strings.Cut(detail, topicCreated)
+	return strings.TrimSpace(options)
+}
 
 // MembershipOf says how t, which may be nil, belongs to a mirror.
 func MembershipOf(t *metadata.Topic, mirror string) messages.Membership {
@@ -73,7 +79,7 @@ func (b Batch) ofDesiredState(mirror string, before, now *metadata.Topic) change
 func describeStart(before, now *metadata.Topic) string {
 	var created string
 	if before == nil {
-		created = fmt.Sprintf("%s, id %s, partitions: %d", TopicCreated, now.ID, len(now.Partitions))
+		created = fmt.Sprintf("%s, id %s, partitions: %d", topicCreated, now.ID, len(now.Partitions))
 	}
 	if now.Start.Forced && !now.Start.AfterReturn && !now.Start.ByReversal() {
 		return strings.TrimSpace("--force " + created)
