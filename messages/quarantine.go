@@ -23,6 +23,8 @@ type QuarantineEntry struct {
 	Reason    RemovalReason `json:"reason"`
 	Principal string        `json:"principal"`
 	Detail    string        `json:"detail"`
+	// LostFrom is that of the [Removal]. It is not sent to clients.
+	LostFrom int64 `json:"lostFrom,omitempty"`
 	// Redundant is set once the log has been copied again up to EndOffset (see [RemovalReason.BecomesRedundant]), and
 	// for [RemovalStopMarkers]. Any other entry may be the only copy of its records.
 	Redundant bool `json:"redundant"`

@@ -134,6 +134,7 @@ func (w worker) restoreProgress(stored messages.PartitionState) {
 	// For a STOPPED partition, the coordinator's value is final, so this node's table is ignored.
 	if stored.State != messages.StateStopped {
 		w.lag.Restore((*w.manager.progress.Load())[w.key])
+		w.recoverReplacement(stored)
 	}
 }
 

@@ -74,6 +74,51 @@ func (w worker) replacementAtStart() messages.Replacement {
 	return r
 }
 
+// recoverReplacement notes a replacement again if a crash has come between its removal and the next store of the
+// progress. Only reversals and returns are stored beforehand, but every removal is in the quarantine by then.
+func (w worker) recoverReplacement(stored messages.PartitionState) {
+	p := w.lag.Snapshot().Progress
+	entry, _ := w.replica.Quarantined(0, func(messages.QuarantineEntry) bool { return true })
+	isRecopy := entry.Reason == messages.RemovalRecopy && !isUnfinishedCopy(entry)
+	hasMissed := entry.Reason == messages.RemovalMissedCompaction
+	isProgressNewer := p.Version > entry.Time.UnixMilli()+messages.ClockSkewMillisMax
+	if !isRecopy && !hasMissed {
+		return
+	}
+	if isProgressNewer || stored.State == messages.StateUnknown {
+		return
+	}
+
+	// A replica that was down has made its entry late, so the offsets must confirm that the copy is unfinished.
+	end := w.replica.State().End
+	validEnd := min(cmp.Or(entry.LostFrom, entry.EndOffset), entry.EndOffset)
+	// What a start stores does not foresee that the whole log goes.
+	isNoted := p.Replacement.HeldEnd != 0 && stored.State != messages.StateLogTruncation
+	isShort := end < validEnd && !isNoted
+	// One fetch from a compacted log can pass the former end.
+	isRecovering := hasMissed && stored.Forced.Hold == messages.HoldMissedCompaction
+	hasOvertaken := isRecovering && p.End <= validEnd && validEnd < end
+	if !isShort && !hasOvertaken {
+		return
+	}
+
+	r := messages.Replacement{
+		Since:     entry.Time.UnixMilli(),
+		Start:     max(entry.StartOffset, p.DueStart),
+		End:       entry.EndOffset,
+		HeldEnd:   max(p.Replacement.HeldEnd, entry.EndOffset),
+		Reversed:  p.Replacement.Reversed && stored.State == messages.StateLogTruncation,
+		Compacted: w.isCompacted(),
+	}
+	w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
+		p.Replacement = r.Below(validEnd)
+		p.End = end
+		p.CompleteAt = 0
+		p.CopyStartedAt = r.Since
+	})
+	w.noteTruncation()
+}
+
 func (w worker) setReplacement(r messages.Replacement) {
 	if r != w.lag.Snapshot().Progress.Replacement {
 		w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) { p.Replacement = r })

@@ -164,6 +164,34 @@ func TestStopRestoresALogThatBecomesRedundant(t *testing.T) {
 	}
 }
 
+func TestStopRestoresALogWhoseRemovalWasNotStored(t *testing.T) {
+	const missed, failback = messages.RemovalMissedCompaction, messages.RemovalFailback
+	for name, row := range map[string]struct {
+		replacedLog
+		storedEnd int64
+	}{
+		"nothing copied":  {replacedLog{reason: missed, want: "abcd"}, 4},
+		"half copied":     {replacedLog{reason: missed, copied: ".B", want: "abcd"}, 4},
+		"overtaken":       {replacedLog{reason: missed, copied: "..C.X", want: "abcdX"}, 4},
+		"finished":        {replacedLog{reason: missed, copied: "..C.X", want: "..C.X"}, 5},
+		"recopy":          {replacedLog{reason: failback, from: 3, copied: "A", want: "abc"}, 4},
+		"finished recopy": {replacedLog{reason: failback, from: 3, copied: "A.C", want: "A.C"}, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			row.compacted = true
+			n, sink := row.replace(t)
+			removedAt := n.quarantine.List()[0].Time
+			sink.lag.Update(removedAt, func(p *messages.Progress) { *p = messages.Progress{End: row.storedEnd} })
+			sink.restoreProgress(messages.PartitionState{
+				State:  messages.StateMirroring,
+				Forced: messages.ForcedRecovery{Hold: messages.HoldMissedCompaction},
+			})
+			n.stopWith(messages.TopicStop{})
+			require.Equal(t, row.want, readLetters(t, n.replica().Log()))
+		})
+	}
+}
+
 func TestInterruptedRestorationContinues(t *testing.T) {
 	for appends := range 2 {
 		n, sink := replacedLog{reason: messages.RemovalReversal, compacted: true, copied: ".B...X"}.replace(t)

@@ -67,6 +67,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 		m = manifest{Version: formatVersion, Key: r.Key, Lineage: r.Lineage, QuarantineEntry: messages.QuarantineEntry{
 			ID: id, Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition,
 			Reason: r.Removal.Reason, Principal: r.Removal.Principal, Detail: r.Removal.Detail,
+			LostFrom:  r.Removal.LostFrom,
 			Redundant: r.Removal.Reason == messages.RemovalStopMarkers, // no record leaves the log
 		}}
 		m.Audit = s.Describe(log, r)
