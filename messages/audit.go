@@ -134,6 +134,8 @@ type AuditChange struct {
 	Moves bool `json:"moves,omitempty"`
 	// OfReturn tells the handover of a return from that of the standing target.
 	OfReturn bool `json:"ofReturn,omitempty"`
+	// LogStart is the log start offset that a partition had on a former source when it was compared.
+	LogStart int64 `json:"logStart,omitempty"`
 	// Removed is set for [AuditRemoved], in place of Topic and Partition.
 	Removed *RemovedRecords `json:"removed,omitempty"`
 	// Was is set if the change alters the topic's [Membership], and has the earlier one.

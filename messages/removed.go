@@ -31,6 +31,9 @@ func (r RemovedRecords) TopicPartition() TopicPartition {
 	return TopicPartition{Topic: r.Topic, Partition: r.Partition}
 }
 
+// IsEmpty reports whether r only says that a partition of a deleted topic had no records.
+func (r RemovedRecords) IsEmpty() bool { return r.StartOffset >= r.EndOffset && r.Records == 0 }
+
 // EntryFate is something that happens to a quarantine entry. The values are stored.
 type EntryFate string
 
@@ -51,6 +54,9 @@ const (
 	// RemovalDeleteTopic is a DeleteTopics request to this cluster.
 	RemovalDeleteTopic RemovalReason = "delete-topic"
 )
+
+// EndsTopic reports whether an operator removes a whole topic from this cluster for this reason.
+func (r RemovalReason) EndsTopic() bool { return r == RemovalDeleteTopic || r == RemovalTopicRetired }
 
 // The changes from which the audit computes what an incident has cost, and the outages of a target.
 const (

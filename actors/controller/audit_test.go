@@ -168,16 +168,98 @@ func TestAbortedReturnCostsOnlyWhatItHasTruncated(t *testing.T) {
 			saved := messages.AuditEvent{Changes: []messages.AuditChange{{Kind: messages.AuditRemoved, Removed: &tail}}}
 			f.runAs(theFeed, messages.RecordAuditEvents{Mirror: "m", Events: []messages.AuditEvent{saved}})
 		}
+		require.False(t, f.incidents()[0].Cost.Exact)
 		for n := range truncated {
 			taken := messages.TargetPartition{Topic: "a", Partition: n, Lineage: []messages.EpochStart{{Epoch: 1}}}
-			f.apply([]metadata.Record{metadata.TargetPartitionRecord(f.img.Return("m").Target, taken)})
+			f.runAs(theFeed, messages.ChangeTarget{
+				Mirror: "m", ID: "back", Partitions: []messages.TargetPartition{taken},
+			})
 		}
 		f.runAs(operator, f.changeOfReturn("REMOVING"))
 		f.runAs(theFeed, f.changeOfReturn("REMOVED"))
 		got := f.incidents()
 		require.Equal(t, []string{"reverse: done", "target remove: done"}, outcomes(got))
 		require.EqualValues(t, 5*truncated, got[0].Cost.Records)
+		require.True(t, got[0].Cost.Exact)
 		require.Equal(t, truncated < 2, strings.Contains(got[0].String(), "but not removed"))
+	}
+}
+
+// costs returns the costs in the audit, each as its records and whether that is exact.
+func (f *fixture) costs() (out []string) {
+	for _, in := range f.incidents() {
+		if in.Cost != nil {
+			out = append(out, fmt.Sprint(in.Cost.Records, in.Cost.Exact))
+		}
+	}
+	return out
+}
+
+func TestSavedRecordsCountForTheTargetThatRemovesThem(t *testing.T) {
+	for _, replaces := range []bool{false, true} {
+		f := newFixture(t)
+		f.createMirror("m")
+		f.startTopics("m", "a")
+		own := messages.TopicID{9}
+		topics := func(id messages.TopicID) []messages.TargetTopic {
+			return []messages.TargetTopic{{Name: "a", CreatedAt: f.img.Topic("a").CreatedAt, TargetID: id}}
+		}
+		addAndSave := func(id string) {
+			target := messages.Target{Mirror: "m", ID: id, ClusterID: "C"}
+			if replaces {
+				target.Replaced = map[string]messages.TopicID{"a": own}
+			} else {
+				target.Topics = topics(own)
+				target.Adopted = []messages.AdoptedTopic{{Name: "a", TargetID: own, Partitions: 1}}
+			}
+			f.runAs(operator, messages.StartTarget{Target: target})
+			tail := messages.RemovedRecords{
+				ID: "e", Reason: messages.RemovalTargetTail, Cluster: "C", Topic: "a", Namesake: replaces, Records: 5,
+			}
+			saved := messages.AuditEvent{Changes: []messages.AuditChange{{Kind: messages.AuditRemoved, Removed: &tail}}}
+			f.runAs(theFeed, messages.RecordAuditEvents{Mirror: "m", Events: []messages.AuditEvent{saved, saved}})
+		}
+		remove := func(id string) {
+			f.runAs(operator, messages.ChangeTarget{Mirror: "m", ID: id, Phase: messages.TargetRemoving})
+			f.runAs(theFeed, messages.ChangeTarget{Mirror: "m", ID: id, Phase: messages.TargetRemoved})
+		}
+
+		addAndSave("1")
+		require.Equal(t, []string{"5 false"}, f.costs())
+		remove("1")
+		aborted := fmt.Sprint(0, !replaces)
+		require.Equal(t, []string{aborted}, f.costs())
+
+		addAndSave("2")
+		finish := messages.ChangeTarget{Mirror: "m", ID: "2"}
+		if replaces {
+			finish.Topics = topics(messages.TopicID{10})
+		} else {
+			finish.Partitions = []messages.TargetPartition{{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 1}}}}
+		}
+		f.runAs(theFeed, finish)
+		require.Equal(t, []string{aborted, "5 true"}, f.costs())
+		remove("2")
+		require.Equal(t, []string{aborted, "5 true"}, f.costs())
+		require.Len(t, f.incidents(), 4)
+	}
+}
+
+func TestComparisonWithAPurgedSourceLeavesTheLossABound(t *testing.T) {
+	for logStart := range int64(2) {
+		f := newFixture(t)
+		f.createMirror("m")
+		f.startTopics("m", "a")
+		f.runAs(operator, failOverA)
+		start := f.startOfReturn("a")
+		start.Target.Adopted = []messages.AdoptedTopic{
+			{Name: "a", TargetID: start.Target.Topics[0].TargetID, Partitions: 1, CopiedEnds: []messages.CopiedEnd{{}}},
+		}
+		f.runAs(operator, start)
+		p := messages.TargetPartition{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 1}}}
+		p.TargetStart = logStart
+		f.runAs(theFeed, messages.ChangeTarget{Mirror: "m", ID: "back", Partitions: []messages.TargetPartition{p}})
+		require.Equal(t, []string{fmt.Sprint(0, logStart == 0), "0 true"}, f.costs())
 	}
 }
 

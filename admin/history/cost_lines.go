@@ -19,6 +19,10 @@ func (f *folding) describeCost(in *Incident) {
 	if in.Cost == nil && (f.hasDone(messages.ActionUndo) || f.hasSwitchedBack()) {
 		in.Cost = &cost.Cost{Exact: true}
 	}
+	doubt := f.doubtAboutCost()
+	if in.Cost != nil && doubt != "" {
+		in.Cost.Exact = false
+	}
 	isLossless := f.lossless > 0 && f.lossless == f.stopped
 	if f.desired == messages.DesiredStopped && !isLossless {
 		in.Loss = &f.loss
@@ -32,8 +36,12 @@ func (f *folding) describeCost(in *Incident) {
 	var removed []messages.RemovedRecords
 	var saved int64
 	spared := subjects{}
+	fate := "not removed"
 	for _, r := range f.account.Removals() {
 		if r.IsSpared() {
+			if r.Namesake {
+				fate = "not known to be removed"
+			}
 			saved += r.Lost()
 			spared[r.TopicPartition()] = struct{}{}
 			continue
@@ -44,13 +52,31 @@ func (f *folding) describeCost(in *Incident) {
 	}
 	in.Details = append(in.Details, describeRemovals(append(removed, f.fates...))...)
 	if len(spared) > 0 {
-		text := plural.Count(saved, "record") + " saved to the quarantine, but not removed, because of an abort"
+		text := plural.Count(saved, "record") + " saved to the quarantine, but " + fate + ", because of an abort"
 		in.Details = append(in.Details, Detail{spared.String(), text})
 	}
 	if in.Cost != nil && in.Cost.Repeated > 0 {
 		text := fmt.Sprintf("the cost of an earlier incident includes %d of the removed records", in.Cost.Repeated)
 		in.Details = append(in.Details, Detail{Text: text})
 	}
+	if in.Cost != nil && doubt != "" {
+		in.Details = append(in.Details, Detail{Text: "the count is not exact, because " + doubt})
+	}
+}
+
+// doubtAboutCost says why the incident's removals may be incomplete, or returns "".
+func (f *folding) doubtAboutCost() string {
+	switch {
+	case f.lacksChanges:
+		return "some changes were not recorded"
+	case f.account.IsSaving():
+		return "the adoption or replacement of topics on the target has not finished"
+	case f.account.LacksCounts():
+		return "records may have gone that no replica has counted"
+	case f.desired == messages.DesiredActive && f.goalsLeft > 0:
+		return "some partitions have not started"
+	}
+	return ""
 }
 
 func (f *folding) hasDone(action messages.AuditAction) bool {
@@ -66,6 +92,7 @@ func (f *folding) hasSwitchedBack() bool {
 func (f *folding) describeLoss() []string {
 	verdicts := f.account.Verdicts()
 	loss := f.account.Loss()
+	loss.Exact = loss.Exact && !f.lacksChanges
 	unknown := verdicts[cost.Open] + verdicts[cost.Restarted]
 	known := verdicts[cost.Compared] + verdicts[cost.Lossless] + verdicts[cost.Undone]
 	amount := countRecords(loss.Records, !loss.Exact)
@@ -104,17 +131,15 @@ func (f *folding) describeLoss() []string {
 
 // costSummary returns the part of the heading that has the cost, or "".
 func (f *folding) costSummary() string {
-	total := f.account.Total()
+	removed := f.account.Removed()
 	loss := f.account.Loss()
 	switch {
 	case !loss.Exact && f.loss.RolledBack > 0:
 		return plural.Count(f.loss.RolledBack, "record") + " rolled back"
-	case total == nil:
-		return ""
-	case total.Records > loss.Records:
-		return countRecords(total.Records-loss.Records, loss.Exact && !total.Exact) + " removed"
+	case removed.Records > 0:
+		return countRecords(removed.Records, !removed.Exact || f.doubtAboutCost() != "") + " removed"
 	case loss.Exact && loss.Records > 0:
-		return plural.Count(loss.Records, "record") + " lost"
+		return countRecords(loss.Records, f.lacksChanges) + " lost"
 	}
 	return ""
 }

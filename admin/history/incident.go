@@ -175,7 +175,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 	if e.Kind == KindCommand || e.Kind == messages.AuditLossless || isBookkeeping(e) {
 		return
 	}
-	if e.Removed != nil || e.Kind == messages.AuditCompared || e.Kind == changes.Spared { // see describeCost
+	if isAboutCost(e) { // see describeCost
 		return
 	}
 	if aftereffect && (e.Kind == KindLastEpochDeleted || e.Kind == KindTombstone) { // part of every deletion

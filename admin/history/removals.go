@@ -3,6 +3,7 @@ package history
 // The nodes report removals apart from the commands that have caused them. This file joins the two.
 
 import (
+	"cmp"
 	"slices"
 
 	"kagami/admin/history/cost"
@@ -14,6 +15,7 @@ import (
 type report struct {
 	messages.RemovedRecords
 	principal, invocation string
+	attempt               int // a later feed can save the same records of a target again
 }
 
 // dropRepeats deletes the changes that another replica has reported. It returns false if those were all.
@@ -22,12 +24,18 @@ func (t *trail) dropRepeats(e *messages.AuditEvent) bool {
 		return true
 	}
 	e.Changes = slices.DeleteFunc(e.Changes, func(c messages.AuditChange) bool {
+		if c.Kind == changes.SavingBegun {
+			t.attempts[c.Topic]++
+		}
 		if c.Removed == nil {
 			return false
 		}
 		r := report{RemovedRecords: *c.Removed, principal: e.By.Principal}
 		if r.Fate != "" {
 			r.RemovedRecords = messages.RemovedRecords{ID: r.ID, Fate: r.Fate}
+		}
+		if r.Cluster != "" {
+			r.attempt = t.attempts[r.Topic]
 		}
 		if e.By.Invocation != nil {
 			r.invocation = e.By.Invocation.ID
@@ -75,13 +83,23 @@ type removals struct {
 	ledger *cost.Ledger
 	latest map[topicCause]*folding
 	byID   map[string]*folding
+	saving map[string]*folding // the incident that is adopting or replacing each topic
 }
 
 func newRemovals() removals {
-	return removals{ledger: cost.NewLedger(), latest: map[topicCause]*folding{}, byID: map[string]*folding{}}
+	return removals{
+		ledger: cost.NewLedger(), latest: map[topicCause]*folding{}, byID: map[string]*folding{},
+		saving: map[string]*folding{},
+	}
 }
 
-// incidentOf returns the incident that has caused a removal or a comparison, or nil if there is none.
+// isAboutCost reports whether an event only serves to compute the cost of an incident.
+func isAboutCost(e Event) bool {
+	kinds := []Kind{messages.AuditCompared, changes.SavingBegun, changes.SavingEnded, changes.Spared, changes.Purged}
+	return e.Removed != nil || slices.Contains(kinds, e.Kind)
+}
+
+// incidentOf returns the incident that has caused an event for which isAboutCost is true, or nil if there is none.
 func (r removals) incidentOf(e Event) *folding {
 	var c cause
 	switch removed := e.Removed; {
@@ -90,7 +108,7 @@ func (r removals) incidentOf(e Event) *folding {
 	case removed.Fate == messages.EntryDeleted:
 		c = byDeletion
 	case removed.Fate != "":
-	case r.byID[removed.ID] != nil:
+	case r.byID[removed.ID] != nil && !r.ledger.IsSpared(removed.ID):
 		return r.byID[removed.ID]
 	case causeOf[removed.Reason] == 0 && removed.Requested:
 		c = byStart
@@ -115,6 +133,7 @@ func (r removals) add(f *folding, e Event) {
 		r.latest[topicCause{e.Topic, byStart}] = f
 	case isUncleanElection(e):
 		r.latest[topicCause{e.Topic, byElection}] = f
+		f.account.GiveUpRecords()
 	case isPromotion(e):
 		r.ledger.Promote(&f.account, e.Topic)
 	case e.Kind == messages.AuditStop:
@@ -131,15 +150,33 @@ func (r removals) add(f *folding, e Event) {
 		r.ledger.Settle(e.Topic, cost.Lossless)
 	case e.Kind == messages.AuditCompared:
 		r.ledger.Compare(&f.account, e.Topic, e.From)
+	case e.Kind == changes.Purged:
+		r.ledger.Purged(&f.account, e.topicPartition(), e.change.LogStart)
+	case e.Kind == changes.SavingBegun:
+		r.latest[topicCause{e.Topic, byAdoption}] = f
+		r.saving[e.Topic] = f
+		f.account.BeginSaving(e.Topic)
+	case e.Kind == changes.SavingEnded && r.saving[e.Topic] != nil:
+		r.saving[e.Topic].account.EndSaving(e.Topic)
+		delete(r.saving, e.Topic)
 	case e.Kind == changes.Spared:
-		if adoption := r.latest[topicCause{e.Topic, byAdoption}]; adoption != nil {
+		if adoption := cmp.Or(r.saving[e.Topic], r.latest[topicCause{e.Topic, byAdoption}]); adoption != nil {
 			adoption.account.Spare(e.topicPartition())
 		}
 	case e.Kind == messages.AuditQuarantined:
 		r.latest[topicCause{e.Topic, byQuarantine}] = f
 	case e.Kind == messages.AuditTopicDeleted:
-		r.latest[topicCause{e.Topic, byDeletion}] = f
-		r.ledger.Forget(e.Topic)
+		r.deleteTopic(f, e)
+	}
+}
+
+func (r removals) deleteTopic(f *folding, e Event) {
+	r.latest[topicCause{e.Topic, byDeletion}] = f
+	r.ledger.Forget(e.Topic)
+	if was := e.change.Was; was != nil {
+		// A retired topic is deleted later if it has to leave the target first.
+		retirement := cmp.Or(r.latest[topicCause{e.Topic, byQuarantine}], f)
+		r.ledger.AwaitCounts(e.Topic, was.Partitions, &f.account, &retirement.account)
 	}
 }
 
@@ -163,7 +200,7 @@ func (r removals) addRemoval(f *folding, removed messages.RemovedRecords) {
 	switch {
 	case removed.Fate != "":
 		f.fates = append(f.fates, removed)
-	case !r.ledger.Repeat(removed):
+	case !r.ledger.Repeat(&f.account, removed):
 		r.ledger.Remove(&f.account, removed)
 		r.byID[removed.ID] = f
 	}

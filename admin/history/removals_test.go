@@ -2,10 +2,12 @@ package history
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/admin/history/cost"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/test/sample"
@@ -91,4 +93,61 @@ func TestRemovalsFromAHundredThousandPartitionsShareALine(t *testing.T) {
 	require.Len(t, got, 1)
 	require.EqualValues(t, 200_000, got[0].Cost.Records)
 	require.Less(t, len(got[0].String()), 1000)
+}
+
+func (s *script) remove(reason messages.RemovalReason, partition int32, records int64) {
+	s.add(messages.AuditRemoved, LogMetadata, "t", partition, messages.Requester{}).Removed = &messages.RemovedRecords{
+		ID: fmt.Sprint(partition), Reason: reason, Topic: "t", Partition: partition,
+		EndOffset: records, Records: records,
+	}
+}
+
+// requireCost checks the only incident.
+func (s *script) requireCost(t *testing.T, want cost.Cost) {
+	t.Helper()
+	line := newTimeline(nil)
+	for _, e := range s.events {
+		line.add(e)
+	}
+	got := line.finish()
+	require.Len(t, got, 1)
+	require.Equal(t, &want, got[0].Cost)
+	require.Equal(t, !want.Exact, strings.Contains(got[0].String(), "the count is not exact"), got[0])
+	require.Equal(t, !want.Exact && want.Records > 0, strings.Contains(got[0].Summary, "at least"), got[0])
+}
+
+func TestUncleanElectionCostsAtLeastWhatReplicasReturnWith(t *testing.T) {
+	var s script
+	by := ops
+	by.RequestID = "unclean-election-at-offset-1"
+	s.add(messages.AuditLeader, LogMetadata, "t", 0, by)
+	s.requireCost(t, cost.Cost{})
+	s.millis += 600_000
+	for _, records := range []int64{2, 5, 3} {
+		s.remove(messages.RemovalUncleanElection, 0, records)
+	}
+	s.requireCost(t, cost.Cost{Records: 5})
+}
+
+func TestDeletionIsExactOnceEveryPartitionIsCounted(t *testing.T) {
+	var s script
+	s.request(messages.AuditTopicDeleted, "t", ops).change.Was = &messages.Membership{Partitions: 2}
+	s.remove(messages.RemovalDeleteTopic, 0, 7)
+	s.requireCost(t, cost.Cost{Records: 7})
+	s.remove(messages.RemovalDeleteTopic, 1, 0)
+	s.requireCost(t, cost.Cost{Records: 7, Exact: true})
+}
+
+func TestStartIsExactOnlyIfItIsFinishedAndFullyRecorded(t *testing.T) {
+	for omitted := range 2 {
+		s := script{events: expand(&messages.AuditEvent{
+			Action: messages.ActionStart, By: ops, Omitted: omitted,
+			Changes: []messages.AuditChange{{Kind: messages.AuditStart, Topic: "t", Partitions: 1}},
+		})}
+		s.move("t", 0, messages.StateLogTruncation, "desired active (start)")
+		s.remove(messages.RemovalFailback, 0, 7)
+		s.requireCost(t, cost.Cost{Records: 7})
+		s.move("t", 0, messages.StateMirroring, "aligned")
+		s.requireCost(t, cost.Cost{Records: 7, Exact: omitted == 0})
+	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"kagami/fsm"
 	"kagami/messages"
-	"kagami/persistence/metadata/changes"
 )
 
 // relatedMillis is how soon an event must follow an incident to be counted as part of it, unless its cause
@@ -136,7 +135,7 @@ func (t *timeline) addBatch() {
 			t.addPartitionEvent(e)
 			continue
 		}
-		if shared == nil && (e.Removed != nil || e.Kind == messages.AuditCompared) {
+		if shared == nil && isAboutCost(e) {
 			t.addRemoval(e)
 			continue
 		}
@@ -184,8 +183,6 @@ func (t *timeline) continuedBy(e Event) *folding {
 		return f
 	case e.change.OfReturn:
 		return t.byGuest[messages.AuditReturn]
-	case e.Kind == changes.Spared:
-		return t.byGuest[messages.AuditTarget]
 	case e.Kind == messages.AuditHandover:
 		return t.byRequest[topicRequest{e.Topic, messages.DesiredStopped}]
 	}

@@ -20,6 +20,7 @@ type trail struct {
 	unread   []*messages.AuditEvent
 	seen     map[identity]bool
 	reported map[report]bool
+	attempts map[string]int      // how often a feed has begun to save records of each topic
 	mirrors  map[string]struct{} // the names of all mirrors that have appeared
 	// oldestCopy is the Unix time in milliseconds of the oldest event in __mirror_state. Nothing newer has expired.
 	oldestCopy int64
@@ -39,7 +40,7 @@ type identity struct {
 
 func newTrail(mirror string) *trail {
 	return &trail{
-		mirror: mirror, seen: map[identity]bool{}, reported: map[report]bool{},
+		mirror: mirror, seen: map[identity]bool{}, reported: map[report]bool{}, attempts: map[string]int{},
 		mirrors: map[string]struct{}{}, oldestCopy: math.MaxInt64,
 	}
 }
@@ -59,9 +60,9 @@ func (t *trail) add(stored metadata.StoredEvent, storedAt int64) *messages.Audit
 		id = identity{key: e.Key, part: e.Part}
 	}
 	if !t.seen[id] && t.dropRepeats(&e) {
-		t.seen[id] = true
 		t.unread = append(t.unread, &e)
 	}
+	t.seen[id] = true
 	return &e
 }
 
@@ -165,6 +166,9 @@ func expand(a *messages.AuditEvent) (out []Event) {
 			e.Topic = c.Removed.Topic
 			e.Partition = c.Removed.Partition
 			e.Detail = describeGroup([]messages.RemovedRecords{*c.Removed}).Text
+			if c.Removed.IsEmpty() {
+				e.Detail = "the log was empty"
+			}
 		}
 		if c.LeaderEpoch != nil {
 			e.LeaderEpoch = *c.LeaderEpoch

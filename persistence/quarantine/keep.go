@@ -71,7 +71,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 			Redundant: r.Removal.Reason == messages.RemovalStopMarkers, // no record leaves the log
 		}}
 		m.Audit = s.Describe(log, r)
-		m.Audit.Quarantined = m.Audit.Mirror != ""
+		m.Audit.Quarantined = m.Audit.Mirror != "" && !m.Audit.IsEmpty()
 	}
 	r.From, r.To = max(r.From, m.EndOffset, log.LogStart()), min(r.To, log.End())
 	dir := filepath.Join(s.dir, id)
@@ -99,7 +99,7 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w",
 			r.From, r.To, r.TopicPartition, persistence.ErrStorage, err)
 	}
-	if len(m.Segments) > 0 {
+	if len(m.Segments) > 0 || m.Audit.IsEmpty() {
 		s.Note(m.Audit)
 	}
 	return nil

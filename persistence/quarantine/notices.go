@@ -79,7 +79,9 @@ func (s *Store) Describe(log persistence.Log, r Request) Notice {
 	from := max(r.From, log.LogStart())
 	to := min(r.To, log.End())
 	reason := r.Removal.Reason
-	if mirror == "" || from >= to || slices.Contains(unaudited, reason) {
+	// Without a report of an empty log, the audit could not tell it from one that nobody has counted.
+	isIdle := from >= to && !reason.EndsTopic()
+	if mirror == "" || isIdle || slices.Contains(unaudited, reason) {
 		return Notice{}
 	}
 	n := Notice{Mirror: mirror, AtMillis: s.opts.Clock.Now().UnixMilli(), RemovedRecords: messages.RemovedRecords{
@@ -87,7 +89,7 @@ func (s *Store) Describe(log persistence.Log, r Request) Notice {
 		Cluster: r.Cluster, Namesake: r.Namesake,
 		Topic: r.TopicPartition.Topic, Partition: r.TopicPartition.Partition, StartOffset: from, EndOffset: to,
 	}}
-	if slices.Contains(ofCopies, reason) && r.Removal.LostFrom == 0 {
+	if n.IsEmpty() || (slices.Contains(ofCopies, reason) && r.Removal.LostFrom == 0) {
 		return n
 	}
 	batchesMax := truncatedBatchesMax
@@ -140,6 +142,10 @@ func (s *Store) Note(n Notice) {
 		return
 	}
 	defer s.noticeLocks.lock(n.ID)()
+	if n.IsEmpty() { // it is not worth a sync, because its loss only makes a count inexact
+		s.putNotice(n)
+		return
+	}
 	var err error
 	if !n.Quarantined { // otherwise the entry has created the directory
 		err = s.makeDir(s.dir)

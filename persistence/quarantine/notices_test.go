@@ -105,3 +105,13 @@ func TestEndOfAnEntryIsNoted(t *testing.T) {
 		require.Equal(t, []any{"m", id, fate}, []any{n.Mirror, n.ID, n.Fate})
 	}
 }
+
+func TestEmptyLogIsReportedOnlyWhenItsTopicGoes(t *testing.T) {
+	f := newMirroredFixture(t)
+	for _, reason := range []messages.RemovalReason{messages.RemovalFailback, messages.RemovalTopicRetired} {
+		r := Request{Info: info, From: 8, To: 8, Scope: string(reason), Removal: messages.Removal{Reason: reason}}
+		require.NoError(t, f.Keep(f.log, r))
+	}
+	require.True(t, f.takeNotice().IsEmpty())
+	require.Empty(t, f.List())
+}

@@ -137,13 +137,15 @@ func (s *site) mirrorOf(topic string) string {
 }
 
 // noteStakes finds the records that a command can cost, which are those of its topics that the source does not have.
+// The removal of a whole copy costs all of its records.
 func (s *site) noteStakes(d *deed) {
+	removesCopy := d.name == "topic delete" || d.name == "retire"
 	for _, topic := range namesOf(s.topics("")) {
 		if !d.selects(topic) {
 			continue
 		}
 		var theirs contents
-		if s.source.isUp() && d.name != "topic delete" {
+		if s.source.isUp() && !removesCopy {
 			theirs = s.source.read(topic)
 		}
 		ours := s.read(topic)
@@ -151,8 +153,6 @@ func (s *site) noteStakes(d *deed) {
 		for value, r := range ours.readable {
 			if same, shared := theirs.readable[value]; !shared || same.offset != r.offset || same.epoch != r.epoch {
 				d.atStake[value] = true
-				d.lostMax++
-			} else if d.name == "retire" { // it does not compare the copy with a topic that the source has recreated
 				d.lostMax++
 			}
 		}
@@ -187,7 +187,8 @@ func (m *move) noteCost() {
 	if m.plain {
 		reported = 0
 	}
-	// A stop has no report, and that of a rewind omits the lag.
+	// A stop has no report, and that of a rewind omits the lag. The audit then adds a lag that no client was told, so
+	// the oracle can bound it only by all records of the source. The tests of admin/history/cost have exact figures.
 	hasUnknownLag := slices.ContainsFunc(m.report.Topics, func(t failover.TopicReport) bool { return t.Missing < 0 })
 	if m.plain || m.rewind != nil || hasUnknownLag {
 		for _, topic := range m.to.source.knownTopics("") {

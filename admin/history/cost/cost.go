@@ -34,7 +34,10 @@ type Account struct {
 	removals    []*Removal
 	follows     map[string]*move                 // see [Ledger.Adopt]
 	spared      map[messages.TopicPartition]bool // see [Account.Spare]
+	saving      map[string]bool                  // the topics; see [Account.BeginSaving]
+	deletions   []*deletion
 	hasCompared bool
+	isUncounted bool // see [Account.GiveUpRecords]
 }
 
 // Removals returns what the incident has removed, in order.
@@ -63,16 +66,24 @@ func (a *Account) Loss() Cost {
 
 // Total returns the loss together with the removals, or nil if the incident has moved, removed and compared nothing.
 func (a *Account) Total() *Cost {
-	if len(a.moves) == 0 && len(a.removals) == 0 && !a.hasCompared {
+	hasRemoved := len(a.removals) > 0 || a.isUncounted
+	if len(a.moves) == 0 && !hasRemoved && !a.hasCompared {
 		return nil
 	}
 	total := a.Loss()
+	total.add(a.Removed())
+	return &total
+}
+
+// Removed returns what the incident has removed, apart from the rollbacks of its moves.
+func (a *Account) Removed() Cost {
+	total := Cost{Exact: !a.IsSaving() && !a.LacksCounts()}
 	for _, r := range a.removals {
 		if !r.isRollbackOfMove() && !r.IsSpared() {
 			total.add(r.cost())
 		}
 	}
-	return &total
+	return total
 }
 
 // Verdict says what is known about the loss of a move.
@@ -106,10 +117,11 @@ func (m *move) partition(n int32) *partition {
 
 // Ledger follows one mirror.
 type Ledger struct {
-	moves    map[string]*move // the latest of each topic
-	removals map[string]*Removal
-	tails    map[tailKey]*Removal
-	copies   map[string]*deletedCopy // by topic, since its latest move
+	moves     map[string]*move // the latest of each topic
+	removals  map[string]*Removal
+	tails     map[tailKey]*Removal
+	copies    map[string]*deletedCopy // by topic, since its latest move
+	deletions map[string]*deletion    // the latest of each topic
 }
 
 // tailKey identifies a tail that is saved again under another ID, because it has grown before it could be removed.
@@ -124,7 +136,7 @@ type tailKey struct {
 func NewLedger() *Ledger {
 	return &Ledger{
 		moves: map[string]*move{}, removals: map[string]*Removal{}, tails: map[tailKey]*Removal{},
-		copies: map[string]*deletedCopy{},
+		copies: map[string]*deletedCopy{}, deletions: map[string]*deletion{},
 	}
 }
 
@@ -196,12 +208,7 @@ func (l *Ledger) Settle(topic string, v Verdict) {
 // Compare settles the move of a topic, because an incident has compared its former source.
 func (l *Ledger) Compare(a *Account, topic, cluster string) {
 	a.hasCompared = true
-	m := l.moveFor(a, topic)
-	if m == nil {
-		return
-	}
-	l.takeOverSpared(a, m, cluster)
-	if m.verdict == Open {
+	if m := l.moveFor(a, topic); m != nil && m.verdict == Open {
 		m.verdict = Compared
 		m.source = cluster
 		m.comparedIn = a
@@ -209,10 +216,11 @@ func (l *Ledger) Compare(a *Account, topic, cluster string) {
 }
 
 // Repeat returns true if the ledger has a removal already. It keeps the better count: a later report can be lower,
-// because a transaction that had lost its marker has been committed again.
-func (l *Ledger) Repeat(report messages.RemovedRecords) bool {
+// because a transaction that had lost its marker has been committed again. A tail that another incident has
+// spared is no repeat.
+func (l *Ledger) Repeat(a *Account, report messages.RemovedRecords) bool {
 	r := l.removals[report.ID]
-	if r == nil {
+	if r == nil || (r.IsSpared() && r.account != a) {
 		return false
 	}
 	hasSameRange := report.StartOffset == r.StartOffset && report.EndOffset == r.EndOffset
@@ -227,12 +235,18 @@ func (l *Ledger) Repeat(report messages.RemovedRecords) bool {
 
 // Remove adds a removal that is no [Ledger.Repeat] to an account.
 func (l *Ledger) Remove(a *Account, report messages.RemovedRecords) {
+	l.noteCounted(report)
+	if report.IsEmpty() {
+		return
+	}
 	r := &Removal{RemovedRecords: report, account: a}
 	l.removals[r.ID] = r
 	if r.Reason == messages.RemovalTargetTail {
 		key := tailKey{a, r.TopicPartition(), r.Cluster, r.StartOffset}
-		if shorter := l.tails[key]; shorter != nil {
-			shorter.RemovedRecords = report
+		if known := l.tails[key]; known != nil {
+			if report.EndOffset >= known.EndOffset { // a node that was down reports the shorter one last
+				known.RemovedRecords = report
+			}
 			return
 		}
 		l.tails[key] = r
@@ -252,7 +266,8 @@ type partition struct {
 	// never got it. Either may be nil.
 	rollback, unsent *Removal
 	// later has the first other truncation on each cluster. It can repeat those two.
-	later []*Removal
+	later       []*Removal
+	sourceStart int64 // see [Ledger.Purged]
 }
 
 // relate notes what a removal has to do with the move, if anything.
@@ -304,7 +319,7 @@ func (p *partition) loss() Cost {
 	if p.move.verdict == Undone {
 		return Cost{Exact: true}
 	}
-	c := Cost{Records: p.rolledBack(), Exact: true}
+	c := Cost{Records: p.rolledBack(), Exact: p.isCountable()}
 	if p.unsent != nil {
 		c.add(Cost{Records: p.unsent.Records, Exact: !p.unsent.AtLeast})
 	}

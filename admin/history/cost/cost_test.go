@@ -35,7 +35,7 @@ func (s *story) report(a *Account, reason messages.RemovalReason, cluster string
 		StartOffset: from, EndOffset: to, Records: to - from,
 	}
 	for range 3 {
-		if !s.Repeat(r) {
+		if !s.Repeat(a, r) {
 			s.Remove(a, r)
 		}
 	}
@@ -153,4 +153,26 @@ func TestUndoAfterAnAbortedReversalCostsNothing(t *testing.T) {
 	require.Equal(t, []Cost{{37, true, 0}, {0, true, 0}}, s.costs())
 	s.Settle("t", Undone)
 	require.Equal(t, []Cost{{0, true, 0}, {0, true, 0}}, s.costs())
+}
+
+func TestLateReportOfAShorterTailLowersNoCount(t *testing.T) {
+	s := newStory(0, 0)
+	s.reverse(100, 137)
+	s.report(&s.next, messages.RemovalTargetTail, "A", 100, 130)
+	require.Equal(t, []Cost{{37, true, 0}, {37, true, 37}}, s.costs())
+}
+
+func TestLossStaysABoundIfTheSourceHasDeletedRecordsThatWereNeverCopied(t *testing.T) {
+	for logStart, want := range map[int64]Cost{123: {37, true, 0}, 130: {30, false, 0}} {
+		s := newStory(23, 0)
+		s.Purged(&s.next, messages.TopicPartition{Topic: "t"}, logStart)
+		s.reverse(logStart, 137)
+		require.Equal(t, want, *s.move.Total())
+	}
+}
+
+func TestLossStaysABoundIfTheRollbackCouldNotBeCounted(t *testing.T) {
+	s := newStory(-1, 0)
+	s.reverse(100, 137)
+	require.False(t, s.move.Total().Exact)
 }

@@ -1,7 +1,5 @@
 package cost
 
-import "kagami/messages"
-
 // deletedCopy is this cluster's copy of a topic that was deleted or retired. Another cluster may still have the same
 // records, until a new topic with that name replaces them.
 type deletedCopy struct {
@@ -18,7 +16,7 @@ func (l *Ledger) relateToCopy(r *Removal) {
 	switch {
 	case r.Namesake:
 		r.deleted = c
-	case r.Reason == messages.RemovalDeleteTopic, r.Reason == messages.RemovalTopicRetired:
+	case r.Reason.EndsTopic():
 		if c.removals == nil {
 			c.removals = map[int32]*Removal{}
 		}
