@@ -59,7 +59,7 @@ func (s *session) publish() error {
 	})
 	next := &status{holds: s.holds}
 	next.findings, next.reachesTo = s.describeWindow(image, mi)
-	next.findings = slices.Concat(s.describeRemovals(mi), next.findings, s.warnings)
+	next.findings = slices.Concat(s.describeRemovals(mi), s.describeCompactions(image, mi), next.findings, s.warnings)
 	s.handle.status.Store(next)
 	s.published = image
 	return nil
@@ -119,6 +119,32 @@ func (s *session) describeWindow(
 		}
 	}
 	return findings, reachesTo
+}
+
+// describeCompactions returns a note for the newly compacted topics that the window covers, and one for the rest. They
+// are no risks, because nothing tells how much the source has removed.
+func (s *session) describeCompactions(image *metadata.Image, mi *metadata.Mirror) []protection.Finding {
+	rest := protection.Finding{
+		Kind: protection.KindCompactionEnabled,
+		Text: "compaction was turned on, which removes the earlier records of each key; if that was a mistake, ",
+	}
+	covered := rest
+	var point int64
+	compacted := s.history.NewlyCompacted()
+	for _, name := range slices.Sorted(maps.Keys(compacted)) {
+		switch t := image.Topic(name); {
+		case t == nil || !t.IsMirrored():
+		case mi.Holds(name) && s.history.Covers(name, compacted[name]):
+			covered.Topics = append(covered.Topics, name)
+			point = protection.Earliest(point, compacted[name])
+		default:
+			rest.Topics = append(rest.Topics, name)
+		}
+	}
+	covered.Text += "kagami failover --at " + format(point) + " gets them back"
+	rest.Text += "correct cleanup.policy, and see kagami quarantine list"
+	isEmpty := func(f protection.Finding) bool { return len(f.Topics) == 0 }
+	return slices.DeleteFunc([]protection.Finding{covered, rest}, isEmpty)
 }
 
 // watchRemovals examines the topics in which the leaders have seen early removals. It returns an error only if the

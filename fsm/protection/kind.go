@@ -23,6 +23,7 @@ const (
 	KindBelowStart             Kind = "below-start"
 	KindBootstrapDead          Kind = "bootstrap-dead"
 	KindChain                  Kind = "chain"
+	KindCompactionEnabled      Kind = "compaction-enabled"
 	KindConfigsDenied          Kind = "configs-denied"
 	KindConfigsDiffer          Kind = "configs-differ"
 	KindConfigsPending         Kind = "configs-pending"

@@ -250,6 +250,11 @@ var kindTable = []kindInfo{
 			"minutes, before the records had expired.",
 	},
 	{
+		kind: KindCompactionEnabled, check: CheckRecords, severity: note,
+		meaning: "Compaction was [turned on](../design/rewind.md#early-removals) for these topics within the last " +
+			"day, or within the rewind window.",
+	},
+	{
 		kind: KindRewind, check: CheckRecords, severity: note, traits: informs,
 		meaning: "This note says how far back the [rewind window](../design/rewind.md#the-rewind-window) reaches.",
 	},

@@ -65,6 +65,31 @@ func (h *History) noteCompaction(name string, at int64, t messages.RestoreTopic)
 	h.compactions[name] = changes
 }
 
+// notePolicy updates h.compactedAt with a new version of a topic, before that becomes the latest.
+func (h *History) notePolicy(name string, at int64, e Entry) {
+	before := h.latest[name]
+	was := valueAt(before.RestoreTopic, config.CleanupPolicy)
+	is := valueAt(e.RestoreTopic, config.CleanupPolicy)
+	switch {
+	case e.Ended || e.Created != before.Created:
+		delete(h.compactedAt, name)
+	case was != "" && !hasPolicy(was, "compact") && hasPolicy(is, "compact"):
+		h.compactedAt[name] = at
+	}
+}
+
+// NewlyCompacted returns the topics for which compaction was turned on during the history, even if it is off again.
+// Each has the time of the last point before that.
+func (h *History) NewlyCompacted() map[string]int64 {
+	topics := map[string]int64{}
+	for name, at := range h.compactedAt {
+		if before := h.Find(at - 1); before != 0 {
+			topics[name] = before
+		}
+	}
+	return topics
+}
+
 // compactionSince returns a compaction that removes no more than that of any of the topic's points from a time on.
 func (h *History) compactionSince(name string, from int64) Compaction {
 	all := Compaction{Allowed: true, AsOf: from}
@@ -92,12 +117,10 @@ func parseLimit(value string) float64 {
 	return limit
 }
 
-// removesMore reports whether the value now of a cleanup config removes records that the value then keeps.
+// removesMore extends [config.KeepsLess] to the cleanup configs that only make compaction run sooner.
 func removesMore(key, now, then string) bool {
-	if key == config.CleanupPolicy {
-		return slices.ContainsFunc(messages.ParseList(now), func(policy string) bool {
-			return !hasPolicy(then, policy)
-		})
+	if config.DecidesRemoval(key) {
+		return config.KeepsLess(key, now, then)
 	}
 	return parseLimit(now) < parseLimit(then)
 }

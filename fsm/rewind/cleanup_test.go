@@ -56,6 +56,25 @@ func TestEveryPointOfTheWindowLimitsCompaction(t *testing.T) {
 	}
 }
 
+func TestCompactionThatIsTurnedOnIsKnownWhileAnEarlierPointIs(t *testing.T) {
+	f := newFixture(t, "t")
+	for _, policy := range []string{"", "compact", "compact,delete", "delete"} {
+		f.configure("cleanup.policy="+policy, "")
+		f.take()
+		require.Empty(t, f.NewlyCompacted(), policy)
+	}
+	want := map[string]int64{"t": f.Newest()}
+	for _, policy := range []string{"compact", "delete"} {
+		f.configure("cleanup.policy="+policy, "")
+		f.take()
+		f.reload()
+		require.Equal(t, want, f.NewlyCompacted(), policy)
+	}
+	_, err := f.Thin(f.Newest()+Span.Milliseconds(), 0, nil)
+	require.NoError(t, err)
+	require.Empty(t, f.NewlyCompacted())
+}
+
 func TestSegmentThatWasActiveAtThePointIsNotCompacted(t *testing.T) {
 	f := newFixture(t, "t")
 	f.take()

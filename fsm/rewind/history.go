@@ -29,6 +29,8 @@ type History struct {
 	holds    Holds
 	// compactions holds the changes of each topic's compaction in order, so that the holds need not decode every point.
 	compactions map[string][]compactionChange
+	// compactedAt holds the time of the point at which compaction was last found turned on for a topic.
+	compactedAt map[string]int64
 }
 
 // Notes is the part of the history that belongs to no single point.
@@ -44,6 +46,7 @@ type Notes struct {
 func Load(records map[int64][]byte) (*History, error) {
 	h := &History{encoded: map[int64][]byte{}, versions: map[string][]int64{}, latest: map[string]Entry{}}
 	h.compactions = map[string][]compactionChange{}
+	h.compactedAt = map[string]int64{}
 	for _, at := range slices.Sorted(maps.Keys(records)) {
 		if at == notesAt {
 			if err := decode(records[at], &h.Notes); err != nil {
@@ -65,6 +68,7 @@ func (h *History) append(at int64, d delta, value []byte) {
 	h.encoded[at] = value
 	for name, e := range d.Topics {
 		h.versions[name] = append(h.versions[name], at)
+		h.notePolicy(name, at, e)
 		h.latest[name] = e
 		h.noteCompaction(name, at, e.RestoreTopic)
 	}

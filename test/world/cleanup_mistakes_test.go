@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"kagami/fsm/protection"
 	"kagami/test/sample"
 	"kagami/test/testkit"
 )
@@ -173,8 +174,15 @@ func TestCompactionResumesOnlyOnceThePointsAreGivenUp(t *testing.T) {
 		red.spoilArchives(&rewind{}, archives)
 		// A point has just been taken.
 		red.wait(time.Until(time.Now().Add(cleanupTime + time.Minute).Truncate(time.Minute)))
+		requireNote := func(advice string) {
+			note, _ := protection.Find(b.status(".*").Findings, protection.KindCompactionEnabled)
+			require.Equal(red.t, []string{topic}, note.Topics)
+			require.Contains(red.t, note.Text, advice)
+		}
+		requireNote(" --at ")
 		b.apply([]string{".*"}, "mirror.rewind.ms=0")
 		red.wait(20 * time.Second)
+		requireNote("kagami quarantine list")
 		require.Greater(red.t, b.countWithTombstones(topic), archiveRecords,
 			"the points would be valid if the window returned now")
 		red.wait(time.Minute)
