@@ -155,7 +155,11 @@ func awaitProtected(
 			if failure == nil && haveCaughtUp(mirrors) {
 				break
 			}
-			showBacklog(meter, mirrors)
+			if slices.ContainsFunc(mirrors, isHeldByRisk) {
+				meter.Show("Waiting for a risk to end; kagami check names it", -1, "")
+			} else {
+				showBacklog(meter, mirrors)
+			}
 			if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
 				break
 			}
@@ -165,6 +169,12 @@ func awaitProtected(
 		return cmp.Or(failure, writeErr)
 	})
 	return mirrors, err
+}
+
+// isHeldByRisk reports whether a wait for the mirror may last until an operator acts. A return is not protected even
+// if it goes well.
+func isHeldByRisk(m client.MirrorStatus) bool {
+	return m.Status == protection.AtRisk && !m.Return.Runs()
 }
 
 // showBacklog shows how many records the mirrors that are catching up still have to copy.

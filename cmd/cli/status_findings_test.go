@@ -81,6 +81,7 @@ func TestStoppedTopicCountsUntilItIsRetiredOrSwitchedOver(t *testing.T) {
 		require.Contains(t, adminPage(t, b.node, "/metrics"),
 			`kagami_mirror_findings{kind="stopped",mirror="m",severity="risk"} 1`)
 		require.NotContains(t, status, "selected topics")
+		b.kagami(exitFailed, "", "status --wait 2s", "Waiting for a risk to end")
 		b.kagami(exitOK, "", "status --topics t --wait "+testkit.Timeout.String(),
 			"This covers only the selected topics. The mirror has 1 more.")
 		b.kagami(exitOK, "", "retire --yes --topics orders", "Retired") // without writes, the status offers the undo
