@@ -26,7 +26,7 @@ import (
 const (
 	targetPartitions = 16
 	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind"
-	allRows          = targetRows + ",small"
+	allRows          = targetRows + ",small,scale"
 	backlogTopic     = "backlog"
 )
 
@@ -44,7 +44,7 @@ type targets struct {
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
 //	                              latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind);
-//	                              "small" measures 100-byte records, and "all" selects everything
+//	                              "small" measures 100-byte records, "scale" 100,000 partitions, and "all" everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per return and over the simulated link (1024), and per reversal (2048)
 //	KAGAMI_BENCH_RUNS             runs after the warm-up (3, and 5 for "failover" and "rewind")
@@ -56,6 +56,9 @@ type targets struct {
 //	KAGAMI_BENCH_FAILOVER         partition counts of the row "failover" (1000,10000)
 //	KAGAMI_BENCH_ESTATE           topic counts of the row "estate" (250,1000)
 //	KAGAMI_BENCH_ESTATE_NODES     node counts of the row "estate" (1,3)
+//	KAGAMI_BENCH_SCALE            topic counts of the row "scale", with 100 partitions each (100,1000)
+//	KAGAMI_BENCH_SCALE_NODES      node counts of the row "scale" (3)
+//	KAGAMI_BENCH_SCALE_MB         MiB of memory that those nodes share; the source gets 2 more for each topic (10240)
 //	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the row "failover"
 func TestTargets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 110*time.Minute)
@@ -118,6 +121,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.selected("rewind") {
 		t.Run("rewind", b.measureRewind)
+	}
+	if b.selected("scale") {
+		t.Run("scale", b.measureScale)
 	}
 	if b.selected("wan") {
 		t.Run("wan", func(t *testing.T) {
