@@ -266,19 +266,13 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 		})
 	}
 	if len(h.overtaken) > 0 {
-		ahead := protection.Finding{
+		out = append(out, protection.Finding{
 			Kind: protection.KindProgressAhead, Risk: true,
-			Since: slices.MinFunc(slices.Collect(maps.Values(h.overtaken)), time.Time.Compare),
+			Topics: slices.Clone(h.overtakenTopics), Since: h.overtakenSince,
 			Text: "behind the source for over five minutes, so applications that write there may skip work after a " +
 				"failover; their group offsets no longer wait for the copy; resume or recover each topic, or " +
 				"let it catch up",
-		}
-		for tp := range h.overtaken {
-			ahead.Topics = append(ahead.Topics, tp.Topic)
-		}
-		slices.Sort(ahead.Topics)
-		ahead.Topics = slices.Compact(ahead.Topics)
-		out = append(out, ahead)
+		})
 	}
 	return out
 }

@@ -2,6 +2,7 @@ package groupsync
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -30,6 +31,10 @@ type horizon struct {
 	// overtaken holds the partitions for which the horizon has stopped waiting, with the time at which it stopped. A
 	// partition is removed once it has caught up with the horizon.
 	overtaken map[messages.TopicPartition]time.Time
+	// overtakenTopics has their sorted topics, and overtakenSince the earliest of those times. They are reported far
+	// more often than they change.
+	overtakenTopics []string
+	overtakenSince  time.Time
 
 	// counted holds the partitions that can hold progress back, with the start of the first round in which they could.
 	counted map[messages.TopicPartition]time.Time
@@ -94,7 +99,7 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 		h.at = oldest
 	}
 	h.counted = counted
-	h.overtaken = overtaken
+	h.setOvertaken(overtaken)
 	h.heldSince = time.Time{}
 	h.roundsBehind = 0
 	for _, m := range h.marks {
@@ -103,6 +108,19 @@ func (h *horizon) advance(r *source.Rounds, ordinary func(topic string) bool) {
 			h.roundsBehind++
 		}
 	}
+}
+
+func (h *horizon) setOvertaken(partitions map[messages.TopicPartition]time.Time) {
+	h.overtaken = partitions
+	h.overtakenSince = time.Time{}
+	topics := map[string]bool{}
+	for tp, since := range partitions {
+		topics[tp.Topic] = true
+		if h.overtakenSince.IsZero() || since.Before(h.overtakenSince) {
+			h.overtakenSince = since
+		}
+	}
+	h.overtakenTopics = slices.Sorted(maps.Keys(topics))
 }
 
 // isOverdue reports whether the source has been reachable for holdMax since the first mark.
