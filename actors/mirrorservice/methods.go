@@ -10,6 +10,7 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror"
 	"kagami/actors/mirror/access"
+	"kagami/actors/partition"
 	"kagami/cluster/bus"
 	"kagami/messages"
 	pb "kagami/messages/proto"
@@ -21,7 +22,7 @@ const (
 	recoverMirror bus.Method[messages.RecoverMirrorTopics, map[string]int] = "mirrors.recover"
 	namesInUse    bus.Method[[]messages.ACL, access.InUse]                 = "mirrors.in-use"
 	coverRound    bus.Method[mirror.CoverRequest, mirror.CoverResponse]    = "mirrors.cover"
-	readProgress  bus.Method[*pb.Empty, *pb.Progress]                      = "mirrors.progress"
+	readProgress  bus.Method[*pb.ProgressQuery, *pb.Progress]              = "mirrors.progress"
 	syncOffsets   bus.Method[*pb.SyncOffsets, *pb.SyncedOffsets]           = "mirrors.sync-offsets"
 	syncLimit     bus.Method[string, time.Duration]                        = "mirrors.sync-limit"
 
@@ -41,8 +42,9 @@ func (n *Node) Routes() []bus.Route {
 		actors.Horizon.Route(func(_ context.Context, q *pb.HorizonQuery) (*pb.Horizon, error) {
 			return n.Mirrors.Horizon(q.GetMirror())
 		}),
-		readProgress.Route(func(context.Context, *pb.Empty) (*pb.Progress, error) {
-			table, err := n.Partitions.CurrentProgress().Encode()
+		readProgress.Route(func(_ context.Context, q *pb.ProgressQuery) (*pb.Progress, error) {
+			part := partition.ProgressPart{Index: q.GetPart(), Count: q.GetParts()}
+			table, err := n.Partitions.CurrentProgress(part).Encode()
 			return &pb.Progress{Table: table}, err
 		}),
 		syncLimit.Route(func(_ context.Context, name string) (time.Duration, error) {

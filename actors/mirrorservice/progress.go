@@ -52,15 +52,33 @@ func (n *Node) collectPeerProgress(ctx context.Context, timeout time.Duration) p
 			continue
 		}
 		request, cancel := context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
-		progress, err := readProgress.Call(request, n.config.Bus, peer.ID, &pb.Empty{})
+		err := n.mergePeerProgress(request, peer.ID, t)
 		cancel()
-		if err == nil {
-			err = t.Merge(progress.GetTable())
-		}
 		if err != nil {
 			n.config.Log.Debug("cannot get another node's mirror progress, skipping that node in this round",
 				zap.Int32("peer", int32(peer.ID)), zap.Error(err))
 		}
 	}
 	return t
+}
+
+// mergePeerProgress adds another node's table to t.
+func (n *Node) mergePeerProgress(ctx context.Context, peer messages.NodeID, t partition.ProgressTable) error {
+	partitions := 0
+	for _, topic := range n.config.Store.Image().Topics() {
+		partitions += len(topic.Partitions)
+	}
+	for _, part := range partition.ProgressParts(partitions) {
+		progress, err := readProgress.Call(ctx, n.config.Bus, peer, &pb.ProgressQuery{
+			Part:  part.Index,
+			Parts: part.Count,
+		})
+		if err != nil {
+			return err
+		}
+		if err := t.Merge(progress.GetTable()); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -37,6 +37,9 @@ const (
 	// often, so that at most 1,000 rows are written per second.
 	progressIntervalMin    = time.Second
 	progressIntervalPerRow = time.Millisecond
+	// progressPartRows is the usual limit on the rows that nodes exchange in one bus message, which then has about 4
+	// MiB.
+	progressPartRows = 20_000
 )
 
 // ProgressTable records how far each mirror partition has been copied, as last known. A table must
@@ -94,12 +97,37 @@ func (t ProgressTable) Merge(encoded []byte) error {
 	return nil
 }
 
-// CurrentProgress returns a copy of the table, updated with the live values of the partitions that
+// ProgressPart selects one of Count parts of a [ProgressTable], which have about the same size. The zero value selects
+// the whole table.
+type ProgressPart struct{ Index, Count int32 }
+
+// ProgressParts divides the table of a cluster with that many partitions, so that each part fits into a bus message.
+func ProgressParts(partitions int) (parts []ProgressPart) {
+	count := int32(partitions/progressPartRows + 1)
+	for index := range count {
+		parts = append(parts, ProgressPart{Index: index, Count: count})
+	}
+	return parts
+}
+
+func (p ProgressPart) has(key messages.PartitionKey) bool {
+	spread := binary.BigEndian.Uint32(key.TopicID[:]) + uint32(key.Partition) // topic IDs are random
+	return p.Count == 0 || spread%uint32(p.Count) == uint32(p.Index)
+}
+
+// CurrentProgress returns a copy of a part of the table, updated with the live values of the partitions that
 // this node leads.
-func (m *Manager) CurrentProgress() ProgressTable {
-	t := maps.Clone(*m.progress.Load())
+func (m *Manager) CurrentProgress(part ProgressPart) ProgressTable {
+	t := ProgressTable{}
+	for key, p := range *m.progress.Load() {
+		if part.has(key) {
+			t[key] = p
+		}
+	}
 	m.Range(func(h *Handle) bool {
-		t.putIfNewer(h.Key, h.lag.Snapshot().Progress)
+		if part.has(h.Key) {
+			t.putIfNewer(h.Key, h.lag.Snapshot().Progress)
+		}
 		return true
 	})
 	return t
@@ -108,7 +136,7 @@ func (m *Manager) CurrentProgress() ProgressTable {
 // SaveProgress merges this node's progress into t and drops deleted topics. It then makes t the
 // current table and, if anything has changed, writes it to the file.
 func (m *Manager) SaveProgress(file string, image *metadata.Image, t ProgressTable) error {
-	for key, p := range m.CurrentProgress() {
+	for key, p := range m.CurrentProgress(ProgressPart{}) {
 		t.putIfNewer(key, p)
 	}
 	maps.DeleteFunc(t, func(key messages.PartitionKey, _ messages.Progress) bool {
@@ -264,5 +292,12 @@ func (m *Manager) LoadProgress(file string) {
 
 // ProgressInterval returns how long to wait between two calls of SaveProgress.
 func (m *Manager) ProgressInterval() time.Duration {
-	return max(progressIntervalMin, time.Duration(len(*m.progress.Load()))*progressIntervalPerRow)
+	rows := 0 // the table lacks the partitions that are starting, but they cost as much
+	for _, t := range m.image.Load().Topics() {
+		if t.Mirror != "" {
+			rows += len(t.Partitions)
+		}
+	}
+	rows = max(rows, len(*m.progress.Load()))
+	return max(progressIntervalMin, time.Duration(rows)*progressIntervalPerRow)
 }

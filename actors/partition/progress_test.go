@@ -41,3 +41,23 @@ func TestProgressTableOfThePreviousFormatIsRead(t *testing.T) {
 	require.NoError(t, got.Merge(binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))))
 	require.Equal(t, want, got)
 }
+
+func TestPartsOfALargeProgressTableFitIntoBusMessages(t *testing.T) {
+	const partitions, sampled = 100_000, 1000
+	want := ProgressTable{}
+	for i := range int32(sampled) {
+		key := messages.PartitionKey{TopicID: messages.TopicID{3: byte(i / 100)}, Partition: i % 100}
+		want[key] = messages.Progress{Version: 1, End: int64(i)}
+	}
+	var m Manager
+	m.progress.Store(&want)
+	got := ProgressTable{}
+	for _, part := range ProgressParts(partitions) {
+		encoded, err := m.CurrentProgress(part).Encode()
+		require.NoError(t, err)
+		require.Less(t, len(encoded)*partitions/sampled, 5<<20)
+		require.NoError(t, got.Merge(encoded))
+	}
+	require.Equal(t, want, got)
+	require.Equal(t, want, m.CurrentProgress(ProgressPart{}), "an earlier build asks for no part")
+}

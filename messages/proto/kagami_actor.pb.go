@@ -450,6 +450,59 @@ func (x *TxnMarker) GetPartitions() []*TopicPartition {
 	return nil
 }
 
+// ProgressQuery asks for one part of a node's Progress, or for all of it if parts is 0.
+type ProgressQuery struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Part          int32                  `protobuf:"varint,1,opt,name=part" json:"part,omitempty"` // from 0
+	Parts         int32                  `protobuf:"varint,2,opt,name=parts" json:"parts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ProgressQuery) Reset() {
+	*x = ProgressQuery{}
+	mi := &file_kagami_actor_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ProgressQuery) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ProgressQuery) ProtoMessage() {}
+
+func (x *ProgressQuery) ProtoReflect() protoreflect.Message {
+	mi := &file_kagami_actor_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ProgressQuery.ProtoReflect.Descriptor instead.
+func (*ProgressQuery) Descriptor() ([]byte, []int) {
+	return file_kagami_actor_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ProgressQuery) GetPart() int32 {
+	if x != nil {
+		return x.Part
+	}
+	return 0
+}
+
+func (x *ProgressQuery) GetParts() int32 {
+	if x != nil {
+		return x.Parts
+	}
+	return 0
+}
+
 // Progress is a node's table of how far each mirror partition has been copied, in its file format.
 type Progress struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -460,7 +513,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_kagami_actor_proto_msgTypes[7]
+	mi := &file_kagami_actor_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -472,7 +525,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[7]
+	mi := &file_kagami_actor_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -485,7 +538,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{7}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Progress) GetTable() []byte {
@@ -510,7 +563,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_kagami_actor_proto_msgTypes[8]
+	mi := &file_kagami_actor_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -522,7 +575,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[8]
+	mi := &file_kagami_actor_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -535,7 +588,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{8}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SnapshotChunk) GetName() string {
@@ -585,7 +638,7 @@ type ShareStates struct {
 
 func (x *ShareStates) Reset() {
 	*x = ShareStates{}
-	mi := &file_kagami_actor_proto_msgTypes[9]
+	mi := &file_kagami_actor_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -597,7 +650,7 @@ func (x *ShareStates) String() string {
 func (*ShareStates) ProtoMessage() {}
 
 func (x *ShareStates) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[9]
+	mi := &file_kagami_actor_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -610,7 +663,7 @@ func (x *ShareStates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStates.ProtoReflect.Descriptor instead.
 func (*ShareStates) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{9}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ShareStates) GetSet() []*ShareStateSet {
@@ -674,7 +727,7 @@ type ShareStateUpdate struct {
 
 func (x *ShareStateUpdate) Reset() {
 	*x = ShareStateUpdate{}
-	mi := &file_kagami_actor_proto_msgTypes[10]
+	mi := &file_kagami_actor_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -686,7 +739,7 @@ func (x *ShareStateUpdate) String() string {
 func (*ShareStateUpdate) ProtoMessage() {}
 
 func (x *ShareStateUpdate) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[10]
+	mi := &file_kagami_actor_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -699,7 +752,7 @@ func (x *ShareStateUpdate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStateUpdate.ProtoReflect.Descriptor instead.
 func (*ShareStateUpdate) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{10}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ShareStateUpdate) GetKey() *ShareStateKey {
@@ -729,7 +782,7 @@ type ShareRange struct {
 
 func (x *ShareRange) Reset() {
 	*x = ShareRange{}
-	mi := &file_kagami_actor_proto_msgTypes[11]
+	mi := &file_kagami_actor_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -741,7 +794,7 @@ func (x *ShareRange) String() string {
 func (*ShareRange) ProtoMessage() {}
 
 func (x *ShareRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[11]
+	mi := &file_kagami_actor_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -754,7 +807,7 @@ func (x *ShareRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareRange.ProtoReflect.Descriptor instead.
 func (*ShareRange) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{11}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ShareRange) GetFirst() int64 {
@@ -798,7 +851,7 @@ type ShareStateKey struct {
 
 func (x *ShareStateKey) Reset() {
 	*x = ShareStateKey{}
-	mi := &file_kagami_actor_proto_msgTypes[12]
+	mi := &file_kagami_actor_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -810,7 +863,7 @@ func (x *ShareStateKey) String() string {
 func (*ShareStateKey) ProtoMessage() {}
 
 func (x *ShareStateKey) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[12]
+	mi := &file_kagami_actor_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -823,7 +876,7 @@ func (x *ShareStateKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStateKey.ProtoReflect.Descriptor instead.
 func (*ShareStateKey) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{12}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ShareStateKey) GetGroup() string {
@@ -858,7 +911,7 @@ type ShareStateSet struct {
 
 func (x *ShareStateSet) Reset() {
 	*x = ShareStateSet{}
-	mi := &file_kagami_actor_proto_msgTypes[13]
+	mi := &file_kagami_actor_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +923,7 @@ func (x *ShareStateSet) String() string {
 func (*ShareStateSet) ProtoMessage() {}
 
 func (x *ShareStateSet) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[13]
+	mi := &file_kagami_actor_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +936,7 @@ func (x *ShareStateSet) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStateSet.ProtoReflect.Descriptor instead.
 func (*ShareStateSet) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{13}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ShareStateSet) GetKey() *ShareStateKey {
@@ -910,7 +963,7 @@ type ShareStatesResult struct {
 
 func (x *ShareStatesResult) Reset() {
 	*x = ShareStatesResult{}
-	mi := &file_kagami_actor_proto_msgTypes[14]
+	mi := &file_kagami_actor_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +975,7 @@ func (x *ShareStatesResult) String() string {
 func (*ShareStatesResult) ProtoMessage() {}
 
 func (x *ShareStatesResult) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[14]
+	mi := &file_kagami_actor_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +988,7 @@ func (x *ShareStatesResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareStatesResult.ProtoReflect.Descriptor instead.
 func (*ShareStatesResult) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{14}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ShareStatesResult) GetStates() []*ShareState {
@@ -961,7 +1014,7 @@ type ShareState struct {
 
 func (x *ShareState) Reset() {
 	*x = ShareState{}
-	mi := &file_kagami_actor_proto_msgTypes[15]
+	mi := &file_kagami_actor_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -973,7 +1026,7 @@ func (x *ShareState) String() string {
 func (*ShareState) ProtoMessage() {}
 
 func (x *ShareState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[15]
+	mi := &file_kagami_actor_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -986,7 +1039,7 @@ func (x *ShareState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareState.ProtoReflect.Descriptor instead.
 func (*ShareState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{15}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ShareState) GetStart() int64 {
@@ -1043,7 +1096,7 @@ type PartitionRangesQuery struct {
 
 func (x *PartitionRangesQuery) Reset() {
 	*x = PartitionRangesQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[16]
+	mi := &file_kagami_actor_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1108,7 @@ func (x *PartitionRangesQuery) String() string {
 func (*PartitionRangesQuery) ProtoMessage() {}
 
 func (x *PartitionRangesQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[16]
+	mi := &file_kagami_actor_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1121,7 @@ func (x *PartitionRangesQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRangesQuery.ProtoReflect.Descriptor instead.
 func (*PartitionRangesQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{16}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PartitionRangesQuery) GetMirror() string {
@@ -1095,7 +1148,7 @@ type PartitionRanges struct {
 
 func (x *PartitionRanges) Reset() {
 	*x = PartitionRanges{}
-	mi := &file_kagami_actor_proto_msgTypes[17]
+	mi := &file_kagami_actor_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1107,7 +1160,7 @@ func (x *PartitionRanges) String() string {
 func (*PartitionRanges) ProtoMessage() {}
 
 func (x *PartitionRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[17]
+	mi := &file_kagami_actor_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1120,7 +1173,7 @@ func (x *PartitionRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRanges.ProtoReflect.Descriptor instead.
 func (*PartitionRanges) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{17}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PartitionRanges) GetRanges() []*PartitionRange {
@@ -1149,7 +1202,7 @@ type PartitionRange struct {
 
 func (x *PartitionRange) Reset() {
 	*x = PartitionRange{}
-	mi := &file_kagami_actor_proto_msgTypes[18]
+	mi := &file_kagami_actor_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1214,7 @@ func (x *PartitionRange) String() string {
 func (*PartitionRange) ProtoMessage() {}
 
 func (x *PartitionRange) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[18]
+	mi := &file_kagami_actor_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1227,7 @@ func (x *PartitionRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionRange.ProtoReflect.Descriptor instead.
 func (*PartitionRange) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{18}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PartitionRange) GetTopic() string {
@@ -1244,7 +1297,7 @@ type GroupOffsetsQuery struct {
 
 func (x *GroupOffsetsQuery) Reset() {
 	*x = GroupOffsetsQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[19]
+	mi := &file_kagami_actor_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1256,7 +1309,7 @@ func (x *GroupOffsetsQuery) String() string {
 func (*GroupOffsetsQuery) ProtoMessage() {}
 
 func (x *GroupOffsetsQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[19]
+	mi := &file_kagami_actor_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1269,7 +1322,7 @@ func (x *GroupOffsetsQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsetsQuery.ProtoReflect.Descriptor instead.
 func (*GroupOffsetsQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{19}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GroupOffsetsQuery) GetGroups() []string {
@@ -1296,7 +1349,7 @@ type GroupOffsetsList struct {
 
 func (x *GroupOffsetsList) Reset() {
 	*x = GroupOffsetsList{}
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1308,7 +1361,7 @@ func (x *GroupOffsetsList) String() string {
 func (*GroupOffsetsList) ProtoMessage() {}
 
 func (x *GroupOffsetsList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[20]
+	mi := &file_kagami_actor_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1321,7 +1374,7 @@ func (x *GroupOffsetsList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsetsList.ProtoReflect.Descriptor instead.
 func (*GroupOffsetsList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{20}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GroupOffsetsList) GetGroups() []*GroupOffsets {
@@ -1349,7 +1402,7 @@ type GroupOffsets struct {
 
 func (x *GroupOffsets) Reset() {
 	*x = GroupOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1414,7 @@ func (x *GroupOffsets) String() string {
 func (*GroupOffsets) ProtoMessage() {}
 
 func (x *GroupOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[21]
+	mi := &file_kagami_actor_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1427,7 @@ func (x *GroupOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffsets.ProtoReflect.Descriptor instead.
 func (*GroupOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{21}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GroupOffsets) GetGroup() string {
@@ -1435,7 +1488,7 @@ type GroupOffset struct {
 
 func (x *GroupOffset) Reset() {
 	*x = GroupOffset{}
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1447,7 +1500,7 @@ func (x *GroupOffset) String() string {
 func (*GroupOffset) ProtoMessage() {}
 
 func (x *GroupOffset) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[22]
+	mi := &file_kagami_actor_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1460,7 +1513,7 @@ func (x *GroupOffset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupOffset.ProtoReflect.Descriptor instead.
 func (*GroupOffset) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{22}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GroupOffset) GetTopic() string {
@@ -1522,7 +1575,7 @@ type FollowGroups struct {
 
 func (x *FollowGroups) Reset() {
 	*x = FollowGroups{}
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1534,7 +1587,7 @@ func (x *FollowGroups) String() string {
 func (*FollowGroups) ProtoMessage() {}
 
 func (x *FollowGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[23]
+	mi := &file_kagami_actor_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1547,7 +1600,7 @@ func (x *FollowGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowGroups.ProtoReflect.Descriptor instead.
 func (*FollowGroups) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{23}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *FollowGroups) GetMirror() string {
@@ -1588,7 +1641,7 @@ type FollowedGroups struct {
 
 func (x *FollowedGroups) Reset() {
 	*x = FollowedGroups{}
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1600,7 +1653,7 @@ func (x *FollowedGroups) String() string {
 func (*FollowedGroups) ProtoMessage() {}
 
 func (x *FollowedGroups) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[24]
+	mi := &file_kagami_actor_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1613,7 +1666,7 @@ func (x *FollowedGroups) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedGroups.ProtoReflect.Descriptor instead.
 func (*FollowedGroups) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{24}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FollowedGroups) GetGroups() []*FollowedGroup {
@@ -1637,7 +1690,7 @@ type FollowedGroup struct {
 
 func (x *FollowedGroup) Reset() {
 	*x = FollowedGroup{}
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1702,7 @@ func (x *FollowedGroup) String() string {
 func (*FollowedGroup) ProtoMessage() {}
 
 func (x *FollowedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[25]
+	mi := &file_kagami_actor_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1715,7 @@ func (x *FollowedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowedGroup.ProtoReflect.Descriptor instead.
 func (*FollowedGroup) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{25}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FollowedGroup) GetGroup() string {
@@ -1700,7 +1753,7 @@ type SyncOffsets struct {
 
 func (x *SyncOffsets) Reset() {
 	*x = SyncOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1712,7 +1765,7 @@ func (x *SyncOffsets) String() string {
 func (*SyncOffsets) ProtoMessage() {}
 
 func (x *SyncOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[26]
+	mi := &file_kagami_actor_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1725,7 +1778,7 @@ func (x *SyncOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncOffsets.ProtoReflect.Descriptor instead.
 func (*SyncOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{26}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SyncOffsets) GetMirror() string {
@@ -1760,7 +1813,7 @@ type HorizonQuery struct {
 
 func (x *HorizonQuery) Reset() {
 	*x = HorizonQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1772,7 +1825,7 @@ func (x *HorizonQuery) String() string {
 func (*HorizonQuery) ProtoMessage() {}
 
 func (x *HorizonQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[27]
+	mi := &file_kagami_actor_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1785,7 +1838,7 @@ func (x *HorizonQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HorizonQuery.ProtoReflect.Descriptor instead.
 func (*HorizonQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{27}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *HorizonQuery) GetMirror() string {
@@ -1810,7 +1863,7 @@ type Horizon struct {
 
 func (x *Horizon) Reset() {
 	*x = Horizon{}
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1875,7 @@ func (x *Horizon) String() string {
 func (*Horizon) ProtoMessage() {}
 
 func (x *Horizon) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[28]
+	mi := &file_kagami_actor_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1888,7 @@ func (x *Horizon) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Horizon.ProtoReflect.Descriptor instead.
 func (*Horizon) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{28}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Horizon) GetAgeMillis() int64 {
@@ -1869,7 +1922,7 @@ type SyncedOffsets struct {
 
 func (x *SyncedOffsets) Reset() {
 	*x = SyncedOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1881,7 +1934,7 @@ func (x *SyncedOffsets) String() string {
 func (*SyncedOffsets) ProtoMessage() {}
 
 func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[29]
+	mi := &file_kagami_actor_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1894,7 +1947,7 @@ func (x *SyncedOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedOffsets.ProtoReflect.Descriptor instead.
 func (*SyncedOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{29}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SyncedOffsets) GetTopics() []*SyncedTopic {
@@ -1917,7 +1970,7 @@ type SyncedTopic struct {
 
 func (x *SyncedTopic) Reset() {
 	*x = SyncedTopic{}
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1929,7 +1982,7 @@ func (x *SyncedTopic) String() string {
 func (*SyncedTopic) ProtoMessage() {}
 
 func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[30]
+	mi := &file_kagami_actor_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1942,7 +1995,7 @@ func (x *SyncedTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncedTopic.ProtoReflect.Descriptor instead.
 func (*SyncedTopic) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{30}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SyncedTopic) GetTopic() string {
@@ -1982,7 +2035,7 @@ type ClampOffsets struct {
 
 func (x *ClampOffsets) Reset() {
 	*x = ClampOffsets{}
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1994,7 +2047,7 @@ func (x *ClampOffsets) String() string {
 func (*ClampOffsets) ProtoMessage() {}
 
 func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[31]
+	mi := &file_kagami_actor_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2007,7 +2060,7 @@ func (x *ClampOffsets) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClampOffsets.ProtoReflect.Descriptor instead.
 func (*ClampOffsets) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{31}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ClampOffsets) GetTopic() string {
@@ -2056,7 +2109,7 @@ type GroupListQuery struct {
 
 func (x *GroupListQuery) Reset() {
 	*x = GroupListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2121,7 @@ func (x *GroupListQuery) String() string {
 func (*GroupListQuery) ProtoMessage() {}
 
 func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[32]
+	mi := &file_kagami_actor_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2134,7 @@ func (x *GroupListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupListQuery.ProtoReflect.Descriptor instead.
 func (*GroupListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{32}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *GroupListQuery) GetGroup() string {
@@ -2102,7 +2155,7 @@ type GroupList struct {
 
 func (x *GroupList) Reset() {
 	*x = GroupList{}
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2114,7 +2167,7 @@ func (x *GroupList) String() string {
 func (*GroupList) ProtoMessage() {}
 
 func (x *GroupList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[33]
+	mi := &file_kagami_actor_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2127,7 +2180,7 @@ func (x *GroupList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupList.ProtoReflect.Descriptor instead.
 func (*GroupList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{33}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GroupList) GetGroups() []*GroupState {
@@ -2158,7 +2211,7 @@ type GroupState struct {
 
 func (x *GroupState) Reset() {
 	*x = GroupState{}
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2170,7 +2223,7 @@ func (x *GroupState) String() string {
 func (*GroupState) ProtoMessage() {}
 
 func (x *GroupState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[34]
+	mi := &file_kagami_actor_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2183,7 +2236,7 @@ func (x *GroupState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupState.ProtoReflect.Descriptor instead.
 func (*GroupState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{34}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GroupState) GetGroup() string {
@@ -2292,7 +2345,7 @@ type PartitionState struct {
 
 func (x *PartitionState) Reset() {
 	*x = PartitionState{}
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2304,7 +2357,7 @@ func (x *PartitionState) String() string {
 func (*PartitionState) ProtoMessage() {}
 
 func (x *PartitionState) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[35]
+	mi := &file_kagami_actor_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2317,7 +2370,7 @@ func (x *PartitionState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionState.ProtoReflect.Descriptor instead.
 func (*PartitionState) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{35}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PartitionState) GetMirror() string {
@@ -2539,7 +2592,7 @@ type Fetcher struct {
 
 func (x *Fetcher) Reset() {
 	*x = Fetcher{}
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2551,7 +2604,7 @@ func (x *Fetcher) String() string {
 func (*Fetcher) ProtoMessage() {}
 
 func (x *Fetcher) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[36]
+	mi := &file_kagami_actor_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2564,7 +2617,7 @@ func (x *Fetcher) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Fetcher.ProtoReflect.Descriptor instead.
 func (*Fetcher) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{36}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Fetcher) GetName() string {
@@ -2633,7 +2686,7 @@ type Losses struct {
 
 func (x *Losses) Reset() {
 	*x = Losses{}
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2698,7 @@ func (x *Losses) String() string {
 func (*Losses) ProtoMessage() {}
 
 func (x *Losses) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[37]
+	mi := &file_kagami_actor_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2711,7 @@ func (x *Losses) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Losses.ProtoReflect.Descriptor instead.
 func (*Losses) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{37}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Losses) GetCutRecords() int64 {
@@ -2727,7 +2780,7 @@ type PartitionListQuery struct {
 
 func (x *PartitionListQuery) Reset() {
 	*x = PartitionListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2792,7 @@ func (x *PartitionListQuery) String() string {
 func (*PartitionListQuery) ProtoMessage() {}
 
 func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[38]
+	mi := &file_kagami_actor_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2805,7 @@ func (x *PartitionListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionListQuery.ProtoReflect.Descriptor instead.
 func (*PartitionListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{38}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PartitionListQuery) GetMirror() string {
@@ -2802,7 +2855,7 @@ type PartitionList struct {
 
 func (x *PartitionList) Reset() {
 	*x = PartitionList{}
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2814,7 +2867,7 @@ func (x *PartitionList) String() string {
 func (*PartitionList) ProtoMessage() {}
 
 func (x *PartitionList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[39]
+	mi := &file_kagami_actor_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2827,7 +2880,7 @@ func (x *PartitionList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionList.ProtoReflect.Descriptor instead.
 func (*PartitionList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{39}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PartitionList) GetPartitions() []*PartitionState {
@@ -2855,7 +2908,7 @@ type MirrorListQuery struct {
 
 func (x *MirrorListQuery) Reset() {
 	*x = MirrorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[40]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2867,7 +2920,7 @@ func (x *MirrorListQuery) String() string {
 func (*MirrorListQuery) ProtoMessage() {}
 
 func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[40]
+	mi := &file_kagami_actor_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2880,7 +2933,7 @@ func (x *MirrorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorListQuery.ProtoReflect.Descriptor instead.
 func (*MirrorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{40}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MirrorListQuery) GetMirror() string {
@@ -2901,7 +2954,7 @@ type MirrorList struct {
 
 func (x *MirrorList) Reset() {
 	*x = MirrorList{}
-	mi := &file_kagami_actor_proto_msgTypes[41]
+	mi := &file_kagami_actor_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +2966,7 @@ func (x *MirrorList) String() string {
 func (*MirrorList) ProtoMessage() {}
 
 func (x *MirrorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[41]
+	mi := &file_kagami_actor_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +2979,7 @@ func (x *MirrorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorList.ProtoReflect.Descriptor instead.
 func (*MirrorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{41}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *MirrorList) GetMirrors() []*MirrorSummary {
@@ -2960,7 +3013,7 @@ type MirrorSummary struct {
 
 func (x *MirrorSummary) Reset() {
 	*x = MirrorSummary{}
-	mi := &file_kagami_actor_proto_msgTypes[42]
+	mi := &file_kagami_actor_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2972,7 +3025,7 @@ func (x *MirrorSummary) String() string {
 func (*MirrorSummary) ProtoMessage() {}
 
 func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[42]
+	mi := &file_kagami_actor_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2985,7 +3038,7 @@ func (x *MirrorSummary) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSummary.ProtoReflect.Descriptor instead.
 func (*MirrorSummary) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{42}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *MirrorSummary) GetMirror() string {
@@ -3085,7 +3138,7 @@ type ActorListQuery struct {
 
 func (x *ActorListQuery) Reset() {
 	*x = ActorListQuery{}
-	mi := &file_kagami_actor_proto_msgTypes[43]
+	mi := &file_kagami_actor_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3097,7 +3150,7 @@ func (x *ActorListQuery) String() string {
 func (*ActorListQuery) ProtoMessage() {}
 
 func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[43]
+	mi := &file_kagami_actor_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3110,7 +3163,7 @@ func (x *ActorListQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorListQuery.ProtoReflect.Descriptor instead.
 func (*ActorListQuery) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{43}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ActorListQuery) GetNamePrefix() string {
@@ -3140,7 +3193,7 @@ type ActorList struct {
 
 func (x *ActorList) Reset() {
 	*x = ActorList{}
-	mi := &file_kagami_actor_proto_msgTypes[44]
+	mi := &file_kagami_actor_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3152,7 +3205,7 @@ func (x *ActorList) String() string {
 func (*ActorList) ProtoMessage() {}
 
 func (x *ActorList) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[44]
+	mi := &file_kagami_actor_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3165,7 +3218,7 @@ func (x *ActorList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorList.ProtoReflect.Descriptor instead.
 func (*ActorList) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{44}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ActorList) GetNodeId() int32 {
@@ -3206,7 +3259,7 @@ type ActorInfo struct {
 
 func (x *ActorInfo) Reset() {
 	*x = ActorInfo{}
-	mi := &file_kagami_actor_proto_msgTypes[45]
+	mi := &file_kagami_actor_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3218,7 +3271,7 @@ func (x *ActorInfo) String() string {
 func (*ActorInfo) ProtoMessage() {}
 
 func (x *ActorInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_kagami_actor_proto_msgTypes[45]
+	mi := &file_kagami_actor_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3231,7 +3284,7 @@ func (x *ActorInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActorInfo.ProtoReflect.Descriptor instead.
 func (*ActorInfo) Descriptor() ([]byte, []int) {
-	return file_kagami_actor_proto_rawDescGZIP(), []int{45}
+	return file_kagami_actor_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ActorInfo) GetName() string {
@@ -3320,7 +3373,10 @@ const file_kagami_actor_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\x05R\aversion\x12?\n" +
 	"\n" +
 	"partitions\x18\x06 \x03(\v2\x1f.kagami.actor.v1.TopicPartitionR\n" +
-	"partitions\" \n" +
+	"partitions\"9\n" +
+	"\rProgressQuery\x12\x12\n" +
+	"\x04part\x18\x01 \x01(\x05R\x04part\x12\x14\n" +
+	"\x05parts\x18\x02 \x01(\x05R\x05parts\" \n" +
 	"\bProgress\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\fR\x05table\"c\n" +
 	"\rSnapshotChunk\x12\x12\n" +
@@ -3566,7 +3622,7 @@ func file_kagami_actor_proto_rawDescGZIP() []byte {
 	return file_kagami_actor_proto_rawDescData
 }
 
-var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_kagami_actor_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_kagami_actor_proto_goTypes = []any{
 	(*Status)(nil),               // 0: kagami.actor.v1.Status
 	(*Results)(nil),              // 1: kagami.actor.v1.Results
@@ -3575,46 +3631,47 @@ var file_kagami_actor_proto_goTypes = []any{
 	(*JoinTxn)(nil),              // 4: kagami.actor.v1.JoinTxn
 	(*TxnMarkers)(nil),           // 5: kagami.actor.v1.TxnMarkers
 	(*TxnMarker)(nil),            // 6: kagami.actor.v1.TxnMarker
-	(*Progress)(nil),             // 7: kagami.actor.v1.Progress
-	(*SnapshotChunk)(nil),        // 8: kagami.actor.v1.SnapshotChunk
-	(*ShareStates)(nil),          // 9: kagami.actor.v1.ShareStates
-	(*ShareStateUpdate)(nil),     // 10: kagami.actor.v1.ShareStateUpdate
-	(*ShareRange)(nil),           // 11: kagami.actor.v1.ShareRange
-	(*ShareStateKey)(nil),        // 12: kagami.actor.v1.ShareStateKey
-	(*ShareStateSet)(nil),        // 13: kagami.actor.v1.ShareStateSet
-	(*ShareStatesResult)(nil),    // 14: kagami.actor.v1.ShareStatesResult
-	(*ShareState)(nil),           // 15: kagami.actor.v1.ShareState
-	(*PartitionRangesQuery)(nil), // 16: kagami.actor.v1.PartitionRangesQuery
-	(*PartitionRanges)(nil),      // 17: kagami.actor.v1.PartitionRanges
-	(*PartitionRange)(nil),       // 18: kagami.actor.v1.PartitionRange
-	(*GroupOffsetsQuery)(nil),    // 19: kagami.actor.v1.GroupOffsetsQuery
-	(*GroupOffsetsList)(nil),     // 20: kagami.actor.v1.GroupOffsetsList
-	(*GroupOffsets)(nil),         // 21: kagami.actor.v1.GroupOffsets
-	(*GroupOffset)(nil),          // 22: kagami.actor.v1.GroupOffset
-	(*FollowGroups)(nil),         // 23: kagami.actor.v1.FollowGroups
-	(*FollowedGroups)(nil),       // 24: kagami.actor.v1.FollowedGroups
-	(*FollowedGroup)(nil),        // 25: kagami.actor.v1.FollowedGroup
-	(*SyncOffsets)(nil),          // 26: kagami.actor.v1.SyncOffsets
-	(*HorizonQuery)(nil),         // 27: kagami.actor.v1.HorizonQuery
-	(*Horizon)(nil),              // 28: kagami.actor.v1.Horizon
-	(*SyncedOffsets)(nil),        // 29: kagami.actor.v1.SyncedOffsets
-	(*SyncedTopic)(nil),          // 30: kagami.actor.v1.SyncedTopic
-	(*ClampOffsets)(nil),         // 31: kagami.actor.v1.ClampOffsets
-	(*GroupListQuery)(nil),       // 32: kagami.actor.v1.GroupListQuery
-	(*GroupList)(nil),            // 33: kagami.actor.v1.GroupList
-	(*GroupState)(nil),           // 34: kagami.actor.v1.GroupState
-	(*PartitionState)(nil),       // 35: kagami.actor.v1.PartitionState
-	(*Fetcher)(nil),              // 36: kagami.actor.v1.Fetcher
-	(*Losses)(nil),               // 37: kagami.actor.v1.Losses
-	(*PartitionListQuery)(nil),   // 38: kagami.actor.v1.PartitionListQuery
-	(*PartitionList)(nil),        // 39: kagami.actor.v1.PartitionList
-	(*MirrorListQuery)(nil),      // 40: kagami.actor.v1.MirrorListQuery
-	(*MirrorList)(nil),           // 41: kagami.actor.v1.MirrorList
-	(*MirrorSummary)(nil),        // 42: kagami.actor.v1.MirrorSummary
-	(*ActorListQuery)(nil),       // 43: kagami.actor.v1.ActorListQuery
-	(*ActorList)(nil),            // 44: kagami.actor.v1.ActorList
-	(*ActorInfo)(nil),            // 45: kagami.actor.v1.ActorInfo
-	nil,                          // 46: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	(*ProgressQuery)(nil),        // 7: kagami.actor.v1.ProgressQuery
+	(*Progress)(nil),             // 8: kagami.actor.v1.Progress
+	(*SnapshotChunk)(nil),        // 9: kagami.actor.v1.SnapshotChunk
+	(*ShareStates)(nil),          // 10: kagami.actor.v1.ShareStates
+	(*ShareStateUpdate)(nil),     // 11: kagami.actor.v1.ShareStateUpdate
+	(*ShareRange)(nil),           // 12: kagami.actor.v1.ShareRange
+	(*ShareStateKey)(nil),        // 13: kagami.actor.v1.ShareStateKey
+	(*ShareStateSet)(nil),        // 14: kagami.actor.v1.ShareStateSet
+	(*ShareStatesResult)(nil),    // 15: kagami.actor.v1.ShareStatesResult
+	(*ShareState)(nil),           // 16: kagami.actor.v1.ShareState
+	(*PartitionRangesQuery)(nil), // 17: kagami.actor.v1.PartitionRangesQuery
+	(*PartitionRanges)(nil),      // 18: kagami.actor.v1.PartitionRanges
+	(*PartitionRange)(nil),       // 19: kagami.actor.v1.PartitionRange
+	(*GroupOffsetsQuery)(nil),    // 20: kagami.actor.v1.GroupOffsetsQuery
+	(*GroupOffsetsList)(nil),     // 21: kagami.actor.v1.GroupOffsetsList
+	(*GroupOffsets)(nil),         // 22: kagami.actor.v1.GroupOffsets
+	(*GroupOffset)(nil),          // 23: kagami.actor.v1.GroupOffset
+	(*FollowGroups)(nil),         // 24: kagami.actor.v1.FollowGroups
+	(*FollowedGroups)(nil),       // 25: kagami.actor.v1.FollowedGroups
+	(*FollowedGroup)(nil),        // 26: kagami.actor.v1.FollowedGroup
+	(*SyncOffsets)(nil),          // 27: kagami.actor.v1.SyncOffsets
+	(*HorizonQuery)(nil),         // 28: kagami.actor.v1.HorizonQuery
+	(*Horizon)(nil),              // 29: kagami.actor.v1.Horizon
+	(*SyncedOffsets)(nil),        // 30: kagami.actor.v1.SyncedOffsets
+	(*SyncedTopic)(nil),          // 31: kagami.actor.v1.SyncedTopic
+	(*ClampOffsets)(nil),         // 32: kagami.actor.v1.ClampOffsets
+	(*GroupListQuery)(nil),       // 33: kagami.actor.v1.GroupListQuery
+	(*GroupList)(nil),            // 34: kagami.actor.v1.GroupList
+	(*GroupState)(nil),           // 35: kagami.actor.v1.GroupState
+	(*PartitionState)(nil),       // 36: kagami.actor.v1.PartitionState
+	(*Fetcher)(nil),              // 37: kagami.actor.v1.Fetcher
+	(*Losses)(nil),               // 38: kagami.actor.v1.Losses
+	(*PartitionListQuery)(nil),   // 39: kagami.actor.v1.PartitionListQuery
+	(*PartitionList)(nil),        // 40: kagami.actor.v1.PartitionList
+	(*MirrorListQuery)(nil),      // 41: kagami.actor.v1.MirrorListQuery
+	(*MirrorList)(nil),           // 42: kagami.actor.v1.MirrorList
+	(*MirrorSummary)(nil),        // 43: kagami.actor.v1.MirrorSummary
+	(*ActorListQuery)(nil),       // 44: kagami.actor.v1.ActorListQuery
+	(*ActorList)(nil),            // 45: kagami.actor.v1.ActorList
+	(*ActorInfo)(nil),            // 46: kagami.actor.v1.ActorInfo
+	nil,                          // 47: kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
 }
 var file_kagami_actor_proto_depIdxs = []int32{
 	0,  // 0: kagami.actor.v1.Results.status:type_name -> kagami.actor.v1.Status
@@ -3622,31 +3679,31 @@ var file_kagami_actor_proto_depIdxs = []int32{
 	3,  // 2: kagami.actor.v1.JoinTxn.partitions:type_name -> kagami.actor.v1.TopicPartition
 	6,  // 3: kagami.actor.v1.TxnMarkers.markers:type_name -> kagami.actor.v1.TxnMarker
 	3,  // 4: kagami.actor.v1.TxnMarker.partitions:type_name -> kagami.actor.v1.TopicPartition
-	13, // 5: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
-	12, // 6: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
-	12, // 7: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
-	12, // 8: kagami.actor.v1.ShareStates.create:type_name -> kagami.actor.v1.ShareStateKey
-	10, // 9: kagami.actor.v1.ShareStates.update:type_name -> kagami.actor.v1.ShareStateUpdate
-	12, // 10: kagami.actor.v1.ShareStateUpdate.key:type_name -> kagami.actor.v1.ShareStateKey
-	15, // 11: kagami.actor.v1.ShareStateUpdate.state:type_name -> kagami.actor.v1.ShareState
-	12, // 12: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
-	15, // 13: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
-	11, // 14: kagami.actor.v1.ShareState.ranges:type_name -> kagami.actor.v1.ShareRange
-	18, // 15: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
-	21, // 16: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
-	22, // 17: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
+	14, // 5: kagami.actor.v1.ShareStates.set:type_name -> kagami.actor.v1.ShareStateSet
+	13, // 6: kagami.actor.v1.ShareStates.forget:type_name -> kagami.actor.v1.ShareStateKey
+	13, // 7: kagami.actor.v1.ShareStates.get:type_name -> kagami.actor.v1.ShareStateKey
+	13, // 8: kagami.actor.v1.ShareStates.create:type_name -> kagami.actor.v1.ShareStateKey
+	11, // 9: kagami.actor.v1.ShareStates.update:type_name -> kagami.actor.v1.ShareStateUpdate
+	13, // 10: kagami.actor.v1.ShareStateUpdate.key:type_name -> kagami.actor.v1.ShareStateKey
+	16, // 11: kagami.actor.v1.ShareStateUpdate.state:type_name -> kagami.actor.v1.ShareState
+	13, // 12: kagami.actor.v1.ShareStateSet.key:type_name -> kagami.actor.v1.ShareStateKey
+	16, // 13: kagami.actor.v1.ShareStatesResult.states:type_name -> kagami.actor.v1.ShareState
+	12, // 14: kagami.actor.v1.ShareState.ranges:type_name -> kagami.actor.v1.ShareRange
+	19, // 15: kagami.actor.v1.PartitionRanges.ranges:type_name -> kagami.actor.v1.PartitionRange
+	22, // 16: kagami.actor.v1.GroupOffsetsList.groups:type_name -> kagami.actor.v1.GroupOffsets
+	23, // 17: kagami.actor.v1.GroupOffsets.offsets:type_name -> kagami.actor.v1.GroupOffset
 	0,  // 18: kagami.actor.v1.GroupOffsets.status:type_name -> kagami.actor.v1.Status
-	21, // 19: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
-	25, // 20: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
+	22, // 19: kagami.actor.v1.FollowGroups.groups:type_name -> kagami.actor.v1.GroupOffsets
+	26, // 20: kagami.actor.v1.FollowedGroups.groups:type_name -> kagami.actor.v1.FollowedGroup
 	0,  // 21: kagami.actor.v1.FollowedGroup.status:type_name -> kagami.actor.v1.Status
-	30, // 22: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
-	34, // 23: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
-	36, // 24: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
-	37, // 25: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
-	35, // 26: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
-	42, // 27: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
-	46, // 28: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
-	45, // 29: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
+	31, // 22: kagami.actor.v1.SyncedOffsets.topics:type_name -> kagami.actor.v1.SyncedTopic
+	35, // 23: kagami.actor.v1.GroupList.groups:type_name -> kagami.actor.v1.GroupState
+	37, // 24: kagami.actor.v1.PartitionState.fetcher:type_name -> kagami.actor.v1.Fetcher
+	38, // 25: kagami.actor.v1.PartitionState.losses:type_name -> kagami.actor.v1.Losses
+	36, // 26: kagami.actor.v1.PartitionList.partitions:type_name -> kagami.actor.v1.PartitionState
+	43, // 27: kagami.actor.v1.MirrorList.mirrors:type_name -> kagami.actor.v1.MirrorSummary
+	47, // 28: kagami.actor.v1.MirrorSummary.partitions_by_state:type_name -> kagami.actor.v1.MirrorSummary.PartitionsByStateEntry
+	46, // 29: kagami.actor.v1.ActorList.actors:type_name -> kagami.actor.v1.ActorInfo
 	30, // [30:30] is the sub-list for method output_type
 	30, // [30:30] is the sub-list for method input_type
 	30, // [30:30] is the sub-list for extension type_name
@@ -3665,7 +3722,7 @@ func file_kagami_actor_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_kagami_actor_proto_rawDesc), len(file_kagami_actor_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
