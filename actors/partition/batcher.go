@@ -183,7 +183,7 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 		}
 	}
 
-	q.writes = append(q.writes[:0:0], q.writes[n:]...)
+	q.writes = dequeue(q.writes, n)
 	if len(sent) == 0 {
 		bt.dropIfEmpty(mirror)
 		return
@@ -203,6 +203,14 @@ func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
 		outcomes, err := coordinator.WriteStates(ctx, bt.states, mirror, writes)
 		root.Send(self, writesDone{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
 	})
+}
+
+// dequeue removes the first n requests without copying the others. An empty queue holds no memory.
+func dequeue[T any](queue []T, n int) []T {
+	if n == len(queue) {
+		return nil
+	}
+	return queue[n:]
 }
 
 func (bt *batcher) dropIfEmpty(mirror string) {
@@ -274,7 +282,7 @@ func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
 		}
 	}
 
-	q.reads = append(q.reads[:0:0], q.reads[n:]...)
+	q.reads = dequeue(q.reads, n)
 	if len(sent) == 0 {
 		bt.dropIfEmpty(mirror)
 		return
@@ -349,7 +357,7 @@ func (bt *batcher) sendQueuedBumps(c actor.Context) {
 
 	n := min(len(bt.bumps), batchPartitionsMax)
 	sent := append([]bumpRequest(nil), bt.bumps[:n]...)
-	bt.bumps = append(bt.bumps[:0:0], bt.bumps[n:]...)
+	bt.bumps = dequeue(bt.bumps, n)
 	bt.bumping = true
 	bumps := make([]messages.EpochBump, len(sent))
 	for i, b := range sent {

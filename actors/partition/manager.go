@@ -194,18 +194,29 @@ func (m *Manager) Range(f func(*Handle) bool) {
 	m.handles.Range(func(_, h any) bool { return f(h.(*Handle)) })
 }
 
+// ofTopic returns the partitions of a mirror's topic that this node leads, without visiting those of other topics.
+func (m *Manager) ofTopic(mirror, topic string) (handles []*Handle) {
+	t := m.image.Load().Topic(topic)
+	if t == nil {
+		return nil
+	}
+	for i := range t.Partitions {
+		if h := m.Get(messages.TopicPartition{Topic: topic, Partition: int32(i)}); h != nil && h.Mirror == mirror {
+			handles = append(handles, h)
+		}
+	}
+	return handles
+}
+
 // Recover retries the FAILED partitions of a topic that this node leads, and returns their number once
 // the retries are stored.
 func (m *Manager) Recover(ctx context.Context, request fsm.Recover, mirror, topic string) (recovered int, err error) {
 	var replies []chan bool
-	m.Range(func(h *Handle) bool {
-		if h.Mirror == mirror && h.TopicPartition.Topic == topic {
-			reply := make(chan bool, 1)
-			m.config.System.Root.Send(h.pid, recoverRequest{request: request, expired: ctx.Err, reply: reply})
-			replies = append(replies, reply)
-		}
-		return true
-	})
+	for _, h := range m.ofTopic(mirror, topic) {
+		reply := make(chan bool, 1)
+		m.config.System.Root.Send(h.pid, recoverRequest{request: request, expired: ctx.Err, reply: reply})
+		replies = append(replies, reply)
+	}
 
 	for _, reply := range replies {
 		select {
@@ -255,7 +266,7 @@ func (m *Manager) ReadStates(
 }
 
 // PolicyChanged notifies FAILED partitions that the retry policy has changed.
-func (m *Manager) PolicyChanged() { m.broadcast("", "", true, fsm.PolicyChanged{}) }
+func (m *Manager) PolicyChanged() { m.broadcast("", true, fsm.PolicyChanged{}) }
 
 // The next four methods implement mirror.Listener and do not block.
 
@@ -279,23 +290,25 @@ func (m *Manager) Refreshed(mirror string, ok bool, healthy map[string]struct{})
 // SourceChanged moves a mirror's partitions to FAILED and suspends their automatic retries,
 // because the source's cluster id has changed.
 func (m *Manager) SourceChanged(mirror, text string) {
-	m.broadcast(mirror, "", false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
+	m.broadcast(mirror, false, fsm.Fault{Hold: messages.HoldSourceChanged, Text: text})
 }
 
 // TopicFault moves a topic's partitions to FAILED and suspends their automatic retries. The hold
 // argument gives the reason.
 func (m *Manager) TopicFault(mirror, topic string, hold messages.Hold, text string) {
-	m.broadcast(mirror, topic, false, fsm.Fault{Hold: hold, Text: text})
+	for _, h := range m.ofTopic(mirror, topic) {
+		m.config.System.Root.Send(h.pid, externalInput{in: fsm.Fault{Hold: hold, Text: text}})
+	}
 }
 
 // Reconnect makes a mirror's partitions request new fetchers.
-func (m *Manager) Reconnect(mirror string) { m.broadcast(mirror, "", false, fsm.Reconnect{}) }
+func (m *Manager) Reconnect(mirror string) { m.broadcast(mirror, false, fsm.Reconnect{}) }
 
-// broadcast sends an input to the partitions of a mirror and topic. An empty name matches all.
-func (m *Manager) broadcast(mirror, topic string, failedOnly bool, in fsm.Input) {
+// broadcast sends an input to the partitions of a mirror. An empty name matches all.
+func (m *Manager) broadcast(mirror string, failedOnly bool, in fsm.Input) {
 	m.Range(func(h *Handle) bool {
 		switch {
-		case mirror != "" && h.Mirror != mirror, topic != "" && h.TopicPartition.Topic != topic:
+		case mirror != "" && h.Mirror != mirror:
 		case failedOnly && h.Status().State != messages.StateFailed:
 		default:
 			m.config.System.Root.Send(h.pid, externalInput{in: in})

@@ -140,11 +140,12 @@ func (m *Manager) ReportTransactions(q TransactionsRequest) (reports []Transacti
 	}
 
 	m.Range(func(h *Handle) bool {
-		if h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
+		p, requested := positions[h.TopicPartition]
+		isPlain := !requested && !h.transactions.mayHaveAny() // the usual case, and the cheapest to test
+		if isPlain || h.Mirror != q.Mirror || !holdsCopy(h.Status()) {
 			return true
 		}
 		h.transactions.begin(h.replica.Log(), now)
-		p, requested := positions[h.TopicPartition]
 		if !requested && !h.transactions.any() {
 			return true
 		}
