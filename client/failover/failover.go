@@ -34,6 +34,10 @@ const (
 	targetPollInterval = 100 * time.Millisecond
 	// stopPatience is how long the nodes wait for a stop to finish before they report its progress.
 	stopPatience = 2 * time.Second
+	// A status costs the nodes time for every partition, which the stop then lacks. The pause before the next one
+	// therefore grows with the partitions that are not writable yet.
+	stopPausePerPartition = 50 * time.Microsecond
+	stopPauseMax          = 5 * time.Second
 	// countPatience is the longest that a failover waits to learn what its rollback would undo.
 	countPatience = 3 * time.Second
 )
@@ -501,7 +505,8 @@ func (op *operation) awaitWritable(ctx context.Context, before client.MirrorStat
 			op.showStopping(len(pending))
 			pending = slices.Concat(damage, m.NodeWarnings, m.DiskWarnings, pending)
 		}
-		if op.clock.Sleep(ctx, pollInterval) != nil {
+		pause := min(max(pollInterval, time.Duration(len(pending))*stopPausePerPartition), stopPauseMax)
+		if op.clock.Sleep(ctx, pause) != nil {
 			return m, newError(ErrStopPending, pending, "%w; the stop continues on the cluster, "+
 				"so repeat the command to keep waiting. Not yet writable:%s", context.Cause(ctx), bulletList(pending))
 		}

@@ -26,6 +26,9 @@ const (
 	statusWaitMin  = 2 * time.Second        // leaves a very short --wait the time for one reading
 	statusFreshFor = 15 * time.Second       // how old the last reading of --wait may be
 	pollInterval   = 500 * time.Millisecond // pause between the polls of a command that waits
+	// A status costs the nodes time for every partition, so --wait pauses for longer if there are many.
+	statusPausePerPartition = 50 * time.Microsecond
+	statusPauseMax          = 5 * time.Second
 )
 
 func statusCommand() *cobra.Command {
@@ -160,7 +163,7 @@ func awaitProtected(
 			} else {
 				showBacklog(meter, mirrors)
 			}
-			if (clock.Wall{}).Sleep(ctx, pollInterval) != nil {
+			if (clock.Wall{}).Sleep(ctx, statusPause(mirrors)) != nil {
 				break
 			}
 		}
@@ -175,6 +178,15 @@ func awaitProtected(
 // if it goes well.
 func isHeldByRisk(m client.MirrorStatus) bool {
 	return m.Status == protection.AtRisk && !m.Return.Runs()
+}
+
+// statusPause returns how long --wait pauses after a reading.
+func statusPause(mirrors []client.MirrorStatus) time.Duration {
+	var pause time.Duration
+	for _, m := range mirrors {
+		pause += time.Duration(m.Partitions) * statusPausePerPartition
+	}
+	return min(max(pollInterval, pause), statusPauseMax)
 }
 
 // showBacklog shows how many records the mirrors that are catching up still have to copy.
