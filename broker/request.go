@@ -81,6 +81,8 @@ func (s *Server) submitToController(
 		if _, stop := cmd.(messages.StopMirrorTopics); stop {
 			wait = s.deps.Images.WaitForStops
 		}
+		ctx, cancel := context.WithTimeoutCause(ctx, max(timeout, applyPatience), messages.ErrTimedOut)
+		defer cancel()
 		if err := wait(ctx, out.Offset); err != nil {
 			r.log.Warn("metadata change is committed but not yet applied on this node",
 				zap.Int64(messages.FieldOffset, out.Offset), zap.Error(err))
@@ -92,6 +94,9 @@ func (s *Server) submitToController(
 const (
 	adminTimeoutDefault = 30 * time.Second
 	adminTimeoutMax     = 10 * time.Minute
+	// applyPatience is how long a request without a longer timeout waits for this node to apply a committed change.
+	// Creating many logs can take minutes, and clients give up on a response after 30 s by default.
+	applyPatience = 15 * time.Second
 )
 
 func clampTimeout(d time.Duration) time.Duration {
