@@ -32,6 +32,7 @@ const (
 	stepIntervalMin     = 500 * time.Millisecond
 	stepIntervalMax     = 10 * time.Second
 	stepCostPartition   = 400 * time.Microsecond
+	stepCostPlain       = 20 * time.Microsecond // of a partition that is only checked for its first transaction
 	storedBytesPerMilli = 64
 	// roleInterval is how often a node checks whether it has become the coordinator.
 	roleInterval = 100 * time.Millisecond
@@ -157,9 +158,17 @@ func (s *session) step(ctx, reading context.Context, stops map[int64]bool) time.
 	}
 	s.decide(ctx, stops)
 	s.publish()
-	cost := max(time.Duration(s.countCopies())*stepCostPartition,
-		time.Duration(s.size/storedBytesPerMilli)*time.Millisecond)
-	return max(roleInterval, min(max(stepIntervalMin, cost), stepIntervalMax)-s.Clock.Now().Sub(began))
+	return max(roleInterval, s.stepInterval()-s.Clock.Now().Sub(began))
+}
+
+func (s *session) stepInterval() time.Duration {
+	var scanning time.Duration
+	for _, t := range s.image.TopicsOfMirror(s.mirror) {
+		scanning += time.Duration(len(t.Partitions)) * stepCostPlain
+	}
+	reporting := time.Duration(s.countCopies()) * stepCostPartition
+	storing := time.Duration(s.size/storedBytesPerMilli) * time.Millisecond
+	return min(max(stepIntervalMin, scanning, reporting, storing), stepIntervalMax)
 }
 
 // isFirstPointOfLostSource reports whether a topic would get its first point in a step in which the source has not
