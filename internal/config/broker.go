@@ -293,7 +293,9 @@ func brokerLogDefs() []Def {
 		},
 		{Name: MetadataSnapshotBytes, Type: TypeLong, Default: new("20971520"), Change: ChangeRestart,
 			check: atLeast(1),
-			Doc:   "Amount of new metadata that triggers a snapshot. A snapshot is also written every 10,000 records."},
+			Doc: "Amount of new metadata that triggers a snapshot. " +
+				"A snapshot is also written every 10,000 records, " +
+				"or less often above 40,000 partitions."},
 		{
 			Name: "log.retention.minutes", Type: TypeInt, check: atLeast(-1), Change: ChangeRestart,
 			Doc: "Default for the topic config retention.ms, in minutes. Used if log.retention.ms is not set.",

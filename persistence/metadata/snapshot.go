@@ -77,7 +77,7 @@ func (s *snapshotter) wait() {
 func (s *Store) snapshotIfDue(ctx context.Context) {
 	n := s.opts.SnapshotRecords
 	b := s.opts.SnapshotBytes
-	enoughRecords := n > 0 && s.snap.records >= n
+	enoughRecords := n > 0 && s.snap.records >= n && s.snap.records >= recordsPerSnapshotMin(s.Image())
 	enoughBytes := b > 0 && s.snap.bytes >= b
 	due := enoughRecords || enoughBytes
 	if !due && !s.snap.purge {
@@ -129,6 +129,17 @@ func (s *Store) snapshotIfDue(ctx context.Context) {
 				"a later snapshot will try again", zap.Int64(messages.FieldOffset, img.Offset()), zap.Error(err))
 		}
 	}()
+}
+
+// recordsPerSnapshotMin returns how many records justify a snapshot of img. With a fixed number, the snapshots during a
+// failover, which changes every partition, would take quadratic time.
+func recordsPerSnapshotMin(img *Image) int64 {
+	const snapshotsPerFailover = 4
+	partitions := 0
+	for _, t := range img.Topics() {
+		partitions += len(t.Partitions)
+	}
+	return int64(partitions / snapshotsPerFailover)
 }
 
 // writeSnapshot durably writes a snapshot. It then deletes all but the two newest snapshots, and

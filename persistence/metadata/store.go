@@ -58,7 +58,7 @@ type Options struct {
 
 	// SnapshotRecords and SnapshotBytes trigger a snapshot when either amount has been applied
 	// since the last one. They default to 10,000 records and 20 MiB. A negative value disables
-	// that trigger.
+	// that trigger. An image with many partitions needs more records; see recordsPerSnapshotMin.
 	SnapshotRecords int64
 	SnapshotBytes   int64
 

@@ -12,6 +12,8 @@ import (
 
 	"go.uber.org/goleak"
 
+	"github.com/stretchr/testify/require"
+
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence"
@@ -412,4 +414,23 @@ func BenchmarkSnapshot(b *testing.B) {
 			}
 		}
 	})
+}
+
+func TestLargerImageNeedsMoreRecordsForASnapshot(t *testing.T) {
+	p := newFakePartition()
+	dir := t.TempDir()
+	snapshotsAfter := func(records ...Record) int {
+		s := openStore(t, p, func(o *Options) {
+			o.Dir = dir
+			o.SnapshotRecords = 1
+		})
+		mustAppend(t, s, records...)
+		closeAndAwaitSnapshot(t, s)
+		names, err := listSnapshots(persistence.OSFS{}, dir)
+		require.NoError(t, err)
+		return len(names)
+	}
+	require.Equal(t, 1, snapshotsAfter(topicRecords("t", 1, 8)...))
+	require.Equal(t, 1, snapshotsAfter(topicConfig("t", "k", "1")))
+	require.Equal(t, 2, snapshotsAfter(topicConfig("t", "k", "2")))
 }
