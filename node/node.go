@@ -395,8 +395,9 @@ func (n *Node) startReplicas(ctx context.Context) error {
 		RetainFrom: func(tp messages.TopicPartition) int64 {
 			return n.targets.RetainFrom(n.store.Image(), tp, n.disks.Usages)
 		},
-		Recopied:   func(tp messages.TopicPartition) bool { return n.partitions.Load().Recopied(tp) },
-		WindowFrom: func(tp messages.TopicPartition) int64 { return n.rewinds.Load().Hold(n.store.Image(), tp).Start },
+		PeersOpened: func(offset int64) bool { return health.PeersOpened(n.members, offset) },
+		Recopied:    func(tp messages.TopicPartition) bool { return n.partitions.Load().Recopied(tp) },
+		WindowFrom:  func(tp messages.TopicPartition) int64 { return n.rewinds.Load().Hold(n.store.Image(), tp).Start },
 	})
 	n.onClose(func(context.Context) error { return n.replicas.Close() })
 	if n.journal != nil {

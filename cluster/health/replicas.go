@@ -176,3 +176,13 @@ func Peers(members *membership.Membership, img *metadata.Image, key messages.Par
 	}
 	return peers
 }
+
+// PeersOpened reports whether the other active nodes have opened their replicas up to a metadata offset, according to
+// their last heartbeats.
+func PeersOpened(members *membership.Membership, offset int64) bool {
+	return !slices.ContainsFunc(members.Active(), func(id messages.NodeID) bool {
+		heartbeat, _, _ := members.LastHeartbeat(id)
+		opened, known := replica.OpenedOf(heartbeat.Extension)
+		return id != members.Self() && known && opened < offset
+	})
+}

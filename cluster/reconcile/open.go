@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -18,6 +19,12 @@ import (
 // lookups. It is small because a journal shard blocks when it delivers an operation for a
 // partition that is not visible yet.
 const partitionsPerGroup = 256
+
+// A node that has created largeCreation partitions at once checks every peersPoll whether its peers have too.
+const (
+	largeCreation = 5000
+	peersPoll     = 50 * time.Millisecond
+)
 
 // Group is a set of topics whose replicas are updated together.
 type Group struct {
@@ -157,11 +164,15 @@ func (r *Reconciler) openLoop(ctx context.Context) {
 			r.claims.add(nil, nil) // for a new subscriber
 			continue
 		}
-		r.open(ctx, img, previous, topics)
+		began := r.opts.Clock.Now()
+		created := r.open(ctx, img, previous, topics)
 		if ctx.Err() != nil {
 			return
 		}
 		r.progress.advance(func(at *offsets) { at.opened = img.Offset() })
+		if created >= largeCreation && r.opts.PeersOpened != nil {
+			r.awaitPeers(ctx, img.Offset(), r.opts.Clock.Now().Sub(began))
+		}
 		r.claims.add(img, topics)
 		if previous == nil {
 			r.replicas.Start(ctx)
@@ -170,7 +181,20 @@ func (r *Reconciler) openLoop(ctx context.Context) {
 	}
 }
 
-func (r *Reconciler) open(ctx context.Context, img, previous *metadata.Image, topics map[string]struct{}) {
+// awaitPeers waits for at most patience until the other nodes have opened the replicas of an image. Claims would
+// otherwise block a slower node's journal until it has created the remaining logs, and it would be fenced as sick.
+func (r *Reconciler) awaitPeers(ctx context.Context, offset int64, patience time.Duration) {
+	for until := r.opts.Clock.Now().Add(patience); r.opts.Clock.Now().Before(until); {
+		if r.opts.PeersOpened(offset) || r.opts.Clock.Sleep(ctx, peersPoll) != nil {
+			return
+		}
+	}
+}
+
+// open updates the replicas of the topics, and returns the number of their new partitions.
+func (r *Reconciler) open(
+	ctx context.Context, img, previous *metadata.Image, topics map[string]struct{},
+) (created int) {
 	began := r.opts.Clock.Now()
 	r.replicas.Prune(ctx, img, topics)
 	left := make(map[messages.TopicID]*metadata.Topic, len(topics))
@@ -190,12 +214,16 @@ func (r *Reconciler) open(ctx context.Context, img, previous *metadata.Image, to
 		g.Topics, order = r.images.nextTopics(left, order)
 		for _, t := range g.Topics {
 			for i := range t.Partitions {
-				g.Partitions = append(g.Partitions, describe(r.opts.Node, t, int32(i), previous))
+				p := describe(r.opts.Node, t, int32(i), previous)
+				g.Partitions = append(g.Partitions, p)
+				if p.New {
+					created++
+				}
 			}
 		}
 		r.replicas.Update(ctx, g)
 		if ctx.Err() != nil {
-			return
+			return created
 		}
 		r.progress.advance(func(*offsets) {}) // for callers of Expedite
 		partitions += len(g.Partitions)
@@ -204,4 +232,5 @@ func (r *Reconciler) open(ctx context.Context, img, previous *metadata.Image, to
 		r.opts.Logger.Info("reconciled replicas with the metadata image", zap.Int("partitions", partitions),
 			zap.Int64(messages.FieldOffset, img.Offset()), zap.Duration("took", r.opts.Clock.Now().Sub(began)))
 	}
+	return created
 }

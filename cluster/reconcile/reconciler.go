@@ -30,7 +30,7 @@ type Replicas interface {
 	Replica(key messages.PartitionKey) Replica
 }
 
-// Options configures a Reconciler. All fields are required.
+// Options configures a Reconciler. All fields except PeersOpened are required.
 type Options struct {
 	Node         messages.NodeID
 	ClaimsMax    int           // number of leadership claims that may be in flight
@@ -38,6 +38,9 @@ type Options struct {
 	ClaimRetry   time.Duration // longest wait before a failed claim is repeated
 	Clock        clock.Clock
 	Logger       *zap.Logger
+	// PeersOpened reports whether the other live nodes have opened their replicas up to a metadata offset. It must not
+	// block.
+	PeersOpened func(offset int64) bool
 }
 
 // Reconciler applies metadata images to Replicas, in order. It skips an image that is replaced while

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -216,4 +217,40 @@ func TestTopicsOpenInGroups(t *testing.T) {
 		}
 	}
 	require.Len(t, seen, topics)
+}
+
+// slowDisk needs a second to update a group.
+type slowDisk struct{ *fixture }
+
+func (slowDisk) Update(ctx context.Context, _ Group) { _ = clock.Wall{}.Sleep(ctx, time.Second) }
+
+func TestClaimsOfALargeCreationWaitForSlowerPeers(t *testing.T) {
+	for name, row := range map[string]struct {
+		partitions      int32
+		peersNeed, want time.Duration
+	}{
+		"a slower peer":     {largeCreation, 1500 * time.Millisecond, 1500 * time.Millisecond},
+		"a peer that hangs": {largeCreation, time.Hour, 2 * time.Second},
+		"a small creation":  {10, time.Hour, time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var began time.Time
+				f := &fixture{t: t, img: metadata.EmptyImage()}
+				f.r = New(t.Context(), slowDisk{f}, Options{
+					Node: 1, ClaimsMax: 1, ClaimTimeout: time.Hour, Clock: clock.Wall{}, Logger: zap.NewNop(),
+					PeersOpened: func(int64) bool { return time.Since(began) >= row.peersNeed },
+				})
+				defer f.r.Close()
+				f.apply(topic("t", 1, 1, 2)...)
+				var added []metadata.Record
+				for i := range row.partitions {
+					added = append(added, partition(1, 1+i, 1, 2))
+				}
+				began = time.Now()
+				f.apply(added...)
+				require.Equal(t, row.want, time.Since(began))
+			})
+		})
+	}
 }

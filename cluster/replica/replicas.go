@@ -26,6 +26,8 @@ type ReplicasOptions struct {
 	Checkpoints *checkpoint.Store
 	// Replicator is nil in a single-node cluster.
 	Replicator *Replicator
+	// PeersOpened is optional; see [reconcile.Options].
+	PeersOpened func(offset int64) bool
 	// Metadata is the optional replica of the metadata log. On a single node, Replicas makes it
 	// writable again after a disk failure, along with the other logs.
 	Metadata *Replica
@@ -112,7 +114,7 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 	}
 	rs.Reconciler = reconcile.New(ctx, open, reconcile.Options{
 		Node: o.Node, ClaimsMax: claims, ClaimTimeout: o.ClaimTimeout, ClaimRetry: o.ClaimRetry,
-		Clock: o.Clock, Logger: rs.log,
+		Clock: o.Clock, Logger: rs.log, PeersOpened: o.PeersOpened,
 	})
 	rs.running.Go(func() { rs.retentionLoop(ctx) })
 	rs.running.Go(func() { rs.recoveryLoop(ctx) })
