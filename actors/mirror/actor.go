@@ -105,7 +105,8 @@ type (
 		mirrors fetch.Mirrors
 		err     error
 	}
-	statusRequest struct{}
+	lookupPauseOver struct{}
+	statusRequest   struct{}
 )
 
 // Status describes a mirror on this node.
@@ -142,11 +143,12 @@ type mirrorActor struct {
 	lastError    error
 	wrongCluster bool // the source's cluster id is not the expected one
 	// Topics that refreshes must check for deletion, recreation or a mirror loop on the source.
-	suspects   map[string]suspect
-	timerEpoch int64
-	stopTimer  func() bool
-	lookupWait []*actor.PID
-	lookupNext []*actor.PID
+	suspects     map[string]suspect
+	timerEpoch   int64
+	stopTimer    func() bool
+	lookupWait   []*actor.PID
+	lookupNext   []*actor.PID
+	lookupPaused bool // see lookupPause
 	// oneWay is true while the source is known not to support KIP-1279. The actor logs only the change
 	// to true.
 	oneWay    bool
@@ -195,6 +197,9 @@ func (m *mirrorActor) Receive(c actor.Context) {
 		m.lookUpSourceMirrors(c)
 	case sourceMirrorsDone:
 		m.onSourceMirrorsDone(c, msg)
+	case lookupPauseOver:
+		m.lookupPaused = false
+		m.lookUpSourceMirrors(c)
 	case fetchRequest:
 		m.startFetching(c, msg, c.Sender())
 	case unfetchRequest:

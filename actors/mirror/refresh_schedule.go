@@ -8,6 +8,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 	"go.uber.org/zap"
 
+	"kagami/actors"
 	"kagami/fetch"
 	"kagami/fsm/source"
 	"kagami/internal/config"
@@ -181,7 +182,7 @@ func (m *mirrorActor) replyRefresh(c actor.Context, seen refreshResponse) {
 // for a failback. Callers that arrive during a lookup wait for the next lookup, because the running
 // one may have begun before the source stopped its mirror and stored those epochs.
 func (m *mirrorActor) lookUpSourceMirrors(c actor.Context) {
-	if len(m.lookupWait) > 0 || len(m.lookupNext) == 0 {
+	if m.lookupPaused || len(m.lookupWait) > 0 || len(m.lookupNext) == 0 {
 		return
 	}
 	m.lookupWait = m.lookupNext
@@ -233,7 +234,21 @@ func (m *mirrorActor) onSourceMirrorsDone(c actor.Context, done sourceMirrorsDon
 		}
 		m.replySourceMirrors(c, sourceMirrorsResponse{mirrors: done.mirrors, err: done.err})
 	}
+	if pause := m.lookupPause(); pause >= refreshPause {
+		m.lookupPaused = true
+		actors.SendAfter(c, m.Clock, pause, lookupPauseOver{})
+	}
 	m.lookUpSourceMirrors(c)
+}
+
+// lookupPause returns the pause between two lookups of the source's mirrors. Each reads all partitions, and starting
+// partitions ask in small groups, so a large start would otherwise take quadratic time.
+func (m *mirrorActor) lookupPause() (pause time.Duration) {
+	const perPartition, pauseMax = 40 * time.Microsecond, 2 * time.Second
+	for _, t := range m.Host.Image().TopicsOfMirror(m.name) {
+		pause += time.Duration(len(t.Partitions)) * perPartition
+	}
+	return min(pause, pauseMax)
 }
 
 // logOneWayMirroring logs once that the source does not implement KIP-1279.
