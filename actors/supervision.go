@@ -13,7 +13,6 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"kagami/internal/clock"
-	"kagami/internal/parallel"
 )
 
 // System is the actor system of one node.
@@ -131,18 +130,6 @@ func Props(c clock.Clock, log *zap.Logger, producer actor.Producer) *actor.Props
 	return actor.PropsFromProducer(producer,
 		actor.WithReceiverMiddleware(logPanics(log), dropWhileStopping()),
 		actor.WithSupervisor(backoffStrategy{clock: c}), actor.WithDispatcher(dispatcher{}))
-}
-
-// dispatcher runs a mailbox in a new goroutine, like protoactor's default.
-type dispatcher struct{}
-
-func (dispatcher) Throughput() int { return 300 }
-
-func (dispatcher) Schedule(run func()) {
-	go func() {
-		parallel.GrowStack()
-		run()
-	}()
 }
 
 // SendAfter sends message to the calling actor after d, unless stop is called first.

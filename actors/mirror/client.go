@@ -30,6 +30,8 @@ type Client struct {
 	// Image returns the latest metadata image.
 	Image func() *metadata.Image
 	Clock clock.Clock
+
+	dispatcher actor.Dispatcher // of the temporary actors; nil means the default
 }
 
 const (
@@ -89,7 +91,7 @@ func (cli Client) ask(ctx context.Context, to *actor.PID, mirror string, request
 			default: // a response or termination notice has already arrived, so drop this message
 			}
 		}
-	}), actors.Name("request", mirror))
+	}, actor.WithDispatcher(cli.dispatcher)), actors.Name("request", mirror))
 	defer cli.System.Root.Stop(self)
 	limit := make(chan struct{})
 	stop := cli.Clock.AfterFunc(responseTimeout, func() { close(limit) })

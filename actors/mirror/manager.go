@@ -44,6 +44,7 @@ type Config struct {
 
 // Manager runs one actor for each mirror in the metadata image. It is safe for concurrent use.
 type Manager struct {
+	requests actors.CrowdDispatcher // see Client.ask
 	config   Config
 	listener Listener
 	pid      *actor.PID
@@ -165,7 +166,10 @@ func (ms *Manager) Resync(mirror string) {
 
 // Client returns a client for this node's mirror actors.
 func (ms *Manager) Client() Client {
-	return Client{System: ms.config.System, Mirror: ms.PID, Image: ms.config.Host.Image, Clock: ms.config.Clock}
+	return Client{
+		System: ms.config.System, Mirror: ms.PID, Image: ms.config.Host.Image, Clock: ms.config.Clock,
+		dispatcher: &ms.requests,
+	}
 }
 
 // Status requests the current status from a mirror's actor.

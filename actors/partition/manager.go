@@ -71,7 +71,8 @@ type Manager struct {
 	principal    string // this node's principal, shown in the audit trail for state changes that no user requested
 	pid          *actor.PID
 	batcher      *actor.PID
-	handles      sync.Map // messages.TopicPartition -> *Handle
+	dispatcher   actors.CrowdDispatcher // of the partition actors
+	handles      sync.Map               // messages.TopicPartition -> *Handle
 	image        atomic.Pointer[metadata.Image]
 	diskSlots    chan struct{}
 	searching    chan struct{} // has an element while [Manager.Witnesses] runs

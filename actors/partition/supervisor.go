@@ -245,7 +245,7 @@ func (s *supervisor) spawn(c actor.Context, a assignment, replica Replica, term 
 		}
 		w.ctx, w.cancel = context.WithCancel(s.ctx)
 		return w
-	}), h.ActorName())
+	}).Configure(actor.WithDispatcher(&ps.dispatcher)), h.ActorName())
 	s.children[a.tp] = h
 	ps.handles.Store(a.tp, h)
 }
