@@ -16,8 +16,10 @@ import (
 const (
 	flushesPerInterval = 25 // unless the flushes would then take longer than pacedIntervalsMax
 	pacedIntervalsMax  = 6
-	// A checkpoint stops waiting for anything after delayedIntervalsMax.
-	delayedIntervalsMax = 12
+	// A checkpoint stops waiting for anything after delayedIntervalsMax, or after one interval for every
+	// flushesPerDelayedInterval logs if that is later. Its own flushes would otherwise use up the time.
+	delayedIntervalsMax       = 12
+	flushesPerDelayedInterval = 1000
 )
 
 // pace says how quickly a checkpoint flushes its logs.
@@ -66,9 +68,10 @@ type pacer struct {
 func newPacer(
 	c clock.Clock, interval time.Duration, flushes int, roleChangedAt *atomic.Int64, isUrgent func() bool,
 ) *pacer {
+	delayMax := time.Duration(max(delayedIntervalsMax, flushes/flushesPerDelayedInterval)) * interval
 	return &pacer{
 		clock: c, step: min(interval/flushesPerInterval, pacedIntervalsMax*interval/time.Duration(max(1, flushes))),
-		quiet: interval / 2, latest: c.Now().Add(delayedIntervalsMax * interval), roleChangedAt: roleChangedAt,
+		quiet: interval / 2, latest: c.Now().Add(delayMax), roleChangedAt: roleChangedAt,
 		isUrgent: isUrgent,
 	}
 }

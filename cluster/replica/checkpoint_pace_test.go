@@ -29,6 +29,10 @@ func TestCheckpointIsPaced(t *testing.T) {
 			flushes: 20, rolesChange: 2 * time.Minute, urgentAfter: never, firstFlush: time.Minute,
 			lastFlushNear: time.Minute,
 		},
+		"a long failover of very many logs": {
+			flushes: 16_000, rolesChange: 2 * time.Minute, urgentAfter: never, firstFlush: 80 * time.Second,
+			lastFlushNear: 80 * time.Second,
+		},
 		"journal fills": {flushes: 10_000, urgentAfter: 4 * time.Second, lastFlushNear: 4 * time.Second},
 		"it fills meanwhile": {
 			flushes: 20, rolesChange: time.Minute, urgentAfter: 4 * time.Second, firstFlush: 4 * time.Second,
