@@ -193,9 +193,11 @@ fuzz:
 ## bench: three nodes against their performance targets, Apache Kafka and MirrorMaker 2. It needs an idle machine and
 ##        25 GB of disk. ROWS=produce,backlog selects rows, KAFKA=0 runs only Kagami, MB and BACKLOG_MB set the sizes, and
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
+##        The optional ROWS=scale mirrors up to 100,000 partitions with 13 GB of memory. SCALE=100,1000 sets its numbers
+##        of topics, and SCALE_NODES=3 those of nodes.
 bench:
 	$(if $(PROFILE),mkdir -p $(PROFILE))
-	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER ESTATE ESTATE_NODES BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
+	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER ESTATE ESTATE_NODES SCALE SCALE_NODES SCALE_MB BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \
 	  $(GO) test -vet=off -tags bench -count=1 -timeout 120m -v -run '^TestTargets$$' ./test/bench
 
 ## bench-all: every benchmark, which takes an hour or more

@@ -115,9 +115,8 @@ func (s *scale) step(profile, name string, work func()) {
 }
 
 func (s *scale) measureIdle() {
-	wait := func() { require.NoError(s.t, pause(s.ctx, scaleIdleTime)) }
-	wait()
-	run := s.measure("idle", wait)
+	s.step("flush", "from then until the logs are flushed", s.awaitQuietDisk)
+	run := s.measure("idle", func() { require.NoError(s.t, pause(s.ctx, scaleIdleTime)) })
 	s.report("idle, % of a core", 100*run.CPU.Seconds()/run.Time.Seconds(),
 		fmt.Sprintf("sum of the nodes; %d MiB written", run.Written>>20))
 	var largest int64
@@ -127,6 +126,18 @@ func (s *scale) measureIdle() {
 		largest = max(largest, resident)
 	}
 	s.report("idle memory of a node, MiB", float64(largest>>20), "")
+}
+
+// awaitQuietDisk waits for a period in which the nodes write little. It is longer than the pause between checkpoints.
+func (s *scale) awaitQuietDisk() {
+	const period, quietBytes = 10 * time.Second, 30 << 20
+	for {
+		_, before := s.dest.usage(s.t)
+		require.NoError(s.t, pause(s.ctx, period))
+		if _, after := s.dest.usage(s.t); after-before < quietBytes {
+			return
+		}
+	}
 }
 
 // fill creates the topics with their records and group offsets. A group is named after its first topic.
