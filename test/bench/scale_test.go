@@ -111,12 +111,11 @@ func (s *scale) step(profile, name string, work func()) {
 	began := time.Now()
 	run := s.measure(profile, work)
 	s.report(name+", s", run.Time.Seconds(),
-		fmt.Sprintf("%.1f CPU s; %d retried steps", run.CPU.Seconds(), countRetries(s.t, s.dest.nodes, began)))
+		fmt.Sprintf("%.1f CPU s; %d logged retries", run.CPU.Seconds(), countRetries(s.t, s.dest.nodes, began)))
 }
 
 func (s *scale) measureIdle() {
-	s.step("flush", "from then until the logs are flushed", s.awaitQuietDisk)
-	run := s.measure("idle", func() { require.NoError(s.t, pause(s.ctx, scaleIdleTime)) })
+	run := s.awaitIdle()
 	s.report("idle, % of a core", 100*run.CPU.Seconds()/run.Time.Seconds(),
 		fmt.Sprintf("sum of the nodes; %d MiB written", run.Written>>20))
 	var largest int64
@@ -128,14 +127,19 @@ func (s *scale) measureIdle() {
 	s.report("idle memory of a node, MiB", float64(largest>>20), "")
 }
 
-// awaitQuietDisk waits for a period in which the nodes write little. It is longer than the pause between checkpoints.
-func (s *scale) awaitQuietDisk() {
-	const period, quietBytes = 10 * time.Second, 30 << 20
+// awaitIdle returns a period of scaleIdleTime that follows the flush of the new logs. The nodes must write little
+// during it and just before it, because a slow checkpoint of a few logs can delay that flush for as long.
+func (s *scale) awaitIdle() Run {
+	const lead, quietBytes = 10 * time.Second, 60 << 20
+	watch := func(d time.Duration) Run {
+		return s.measure("idle", func() { require.NoError(s.t, pause(s.ctx, d)) })
+	}
 	for {
-		_, before := s.dest.usage(s.t)
-		require.NoError(s.t, pause(s.ctx, period))
-		if _, after := s.dest.usage(s.t); after-before < quietBytes {
-			return
+		if watch(lead).Written >= quietBytes {
+			continue
+		}
+		if run := watch(scaleIdleTime); run.Written < quietBytes {
+			return run
 		}
 	}
 }
