@@ -194,7 +194,7 @@ fuzz:
 ##        25 GB of disk. ROWS=produce,backlog selects rows, KAFKA=0 runs only Kagami, MB and BACKLOG_MB set the sizes, and
 ##        PROFILE=DIR saves the nodes' profiles and logs. test/bench/targets_test.go describes all settings.
 ##        The optional ROWS=scale mirrors up to 100,000 partitions with 13 GB of memory. SCALE=100,1000 sets its numbers
-##        of topics, and SCALE_NODES=3 those of nodes.
+##        of topics, and SCALE_NODES=1 those of nodes.
 bench:
 	$(if $(PROFILE),mkdir -p $(PROFILE))
 	$(foreach v,ROWS KAFKA MB RUNS BACKLOG_MB SECONDS STEADY FAILOVER ESTATE ESTATE_NODES SCALE SCALE_NODES SCALE_MB BASELINE,$(if $($v),KAGAMI_BENCH_$v=$($v))) $(if $(PROFILE),KAGAMI_BENCH_PROFILE=$(abspath $(PROFILE))) \

@@ -29,7 +29,7 @@ const (
 // measureScale mirrors topics of 100 partitions from a Kagami node and fails them over. KIP-1279's test plan has 1,000
 // such topics.
 func (b *targets) measureScale(t *testing.T) {
-	for _, nodes := range envInts(t, "KAGAMI_BENCH_SCALE_NODES", "3") {
+	for _, nodes := range envInts(t, "KAGAMI_BENCH_SCALE_NODES", "1") {
 		for _, topics := range envInts(t, "KAGAMI_BENCH_SCALE", "100,1000") {
 			t.Run(fmt.Sprintf("%d-%d", topics, nodes), func(t *testing.T) { b.newScale(t, topics).run(nodes) })
 		}

@@ -57,7 +57,7 @@ type targets struct {
 //	KAGAMI_BENCH_ESTATE           topic counts of the row "estate" (250,1000)
 //	KAGAMI_BENCH_ESTATE_NODES     node counts of the row "estate" (1,3)
 //	KAGAMI_BENCH_SCALE            topic counts of the row "scale", with 100 partitions each (100,1000)
-//	KAGAMI_BENCH_SCALE_NODES      node counts of the row "scale" (3)
+//	KAGAMI_BENCH_SCALE_NODES      node counts of the row "scale" (1)
 //	KAGAMI_BENCH_SCALE_MB         MiB of memory that those nodes share; the source gets 2 more for each topic (10240)
 //	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the row "failover"
 func TestTargets(t *testing.T) {
