@@ -89,9 +89,14 @@ func (w worker) recoverReplacement(stored messages.PartitionState) {
 		return
 	}
 
+	validEnd := entry.EndOffset
+	if isRecopy {
+		// An earlier build's entry has no LostFrom even if the source lacks its tail. Only a stored end is safe then.
+		validEnd = min(validEnd, cmp.Or(entry.LostFrom, p.Replacement.End))
+	}
+
 	// A replica that was down has made its entry late, so the offsets must confirm that the copy is unfinished.
 	end := w.replica.State().End
-	validEnd := min(cmp.Or(entry.LostFrom, entry.EndOffset), entry.EndOffset)
 	// What a start stores does not foresee that the whole log goes.
 	isNoted := p.Replacement.HeldEnd != 0 && stored.State != messages.StateLogTruncation
 	isShort := end < validEnd && !isNoted

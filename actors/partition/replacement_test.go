@@ -2,6 +2,7 @@ package partition
 
 import (
 	"context"
+	"iter"
 	"testing"
 	"time"
 
@@ -186,6 +187,45 @@ func TestStopRestoresALogWhoseRemovalWasNotStored(t *testing.T) {
 				State:  messages.StateMirroring,
 				Forced: messages.ForcedRecovery{Hold: messages.HoldMissedCompaction},
 			})
+			n.stopWith(messages.TopicStop{})
+			require.Equal(t, row.want, readLetters(t, n.replica().Log()))
+		})
+	}
+}
+
+// upgradedReplica has the quarantine entries of a build that did not store LostFrom.
+type upgradedReplica struct{ Replica }
+
+func (r upgradedReplica) Quarantined(
+	from int64, match func(messages.QuarantineEntry) bool,
+) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
+	entry, batches := r.Replica.Quarantined(from, match)
+	entry.LostFrom = 0
+	return entry, batches
+}
+
+func TestRecopyWithoutLostFromIsRestoredOnlyUpToAStoredEnd(t *testing.T) {
+	for name, row := range map[string]struct {
+		replacedLog
+		stored messages.Replacement
+	}{
+		"finished": {replacedLog: replacedLog{reason: messages.RemovalFailback, copied: "A.C", want: "A.C"}},
+		"unfinished": {
+			replacedLog{reason: messages.RemovalFailback, want: "abc"}, messages.Replacement{End: 3, HeldEnd: 4},
+		},
+		"return": {
+			replacedLog{reason: messages.RemovalReturn, want: "abcd"},
+			messages.Replacement{Start: 3, End: 4, HeldEnd: 4},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			row.compacted = true
+			row.from = 3
+			n, sink := row.replace(t)
+			sink.replica = upgradedReplica{sink.replica}
+			removedAt := n.quarantine.List()[0].Time
+			sink.lag.Update(removedAt, func(p *messages.Progress) { *p = messages.Progress{Replacement: row.stored} })
+			sink.restoreProgress(messages.PartitionState{State: messages.StateLogTruncation})
 			n.stopWith(messages.TopicStop{})
 			require.Equal(t, row.want, readLetters(t, n.replica().Log()))
 		})
