@@ -171,7 +171,7 @@ func (r *Reconciler) openLoop(ctx context.Context) {
 		}
 		r.progress.advance(func(at *offsets) { at.opened = img.Offset() })
 		if created >= largeCreation && r.opts.PeersOpened != nil {
-			r.awaitPeers(ctx, img.Offset(), r.opts.Clock.Now().Sub(began))
+			r.awaitPeers(ctx, previous, img.Offset(), r.opts.Clock.Now().Sub(began))
 		}
 		r.claims.add(img, topics)
 		if previous == nil {
@@ -183,12 +183,30 @@ func (r *Reconciler) openLoop(ctx context.Context) {
 
 // awaitPeers waits for at most patience until the other nodes have opened the replicas of an image. Claims would
 // otherwise block a slower node's journal until it has created the remaining logs, and it would be fenced as sick.
-func (r *Reconciler) awaitPeers(ctx context.Context, offset int64, patience time.Duration) {
+// A new leader of an older partition ends the wait, because that partition can be neither used nor stopped meanwhile.
+func (r *Reconciler) awaitPeers(ctx context.Context, previous *metadata.Image, offset int64, patience time.Duration) {
 	for until := r.opts.Clock.Now().Add(patience); r.opts.Clock.Now().Before(until); {
-		if r.opts.PeersOpened(offset) || r.opts.Clock.Sleep(ctx, peersPoll) != nil {
+		isOver := r.opts.PeersOpened(offset) || hasNewLeader(previous, r.images.peek())
+		if isOver || r.opts.Clock.Sleep(ctx, peersPoll) != nil {
 			return
 		}
 	}
+}
+
+// hasNewLeader reports whether a partition that both images have has changed its leader.
+func hasNewLeader(before, now *metadata.Image) bool {
+	for _, old := range before.Topics() {
+		t := now.Topic(old.Name)
+		if t == nil || t == old || t.Key(0) != old.Key(0) {
+			continue
+		}
+		for i := range min(len(old.Partitions), len(t.Partitions)) {
+			if t.Partitions[i].Leader != old.Partitions[i].Leader {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // open updates the replicas of the topics, and returns the number of their new partitions.

@@ -69,11 +69,17 @@ func (f *fixture) Lead(context.Context, int32, bool) error {
 
 func (f *fixture) apply(records ...metadata.Record) {
 	f.t.Helper()
+	require.NoError(f.t, f.r.WaitApplied(f.t.Context(), f.queue(records...)))
+}
+
+// queue is like apply, but does not wait.
+func (f *fixture) queue(records ...metadata.Record) (offset int64) {
+	f.t.Helper()
 	d, err := f.img.Apply(f.img.Offset()+1, records)
 	require.NoError(f.t, err)
 	f.img = d.New
 	f.r.Apply(d)
-	require.NoError(f.t, f.r.WaitApplied(f.t.Context(), f.img.Offset()))
+	return f.img.Offset()
 }
 
 // topic returns the records of a topic with one partition, whose first replica is the leader.
@@ -227,11 +233,13 @@ func (slowDisk) Update(ctx context.Context, _ Group) { _ = clock.Wall{}.Sleep(ct
 func TestClaimsOfALargeCreationWaitForSlowerPeers(t *testing.T) {
 	for name, row := range map[string]struct {
 		partitions      int32
+		nextLeader      messages.NodeID // of the older partition, during the creation
 		peersNeed, want time.Duration
 	}{
-		"a slower peer":     {largeCreation, 1500 * time.Millisecond, 1500 * time.Millisecond},
-		"a peer that hangs": {largeCreation, time.Hour, 2 * time.Second},
-		"a small creation":  {10, time.Hour, time.Second},
+		"a slower peer":     {largeCreation, 1, 1500 * time.Millisecond, 1500 * time.Millisecond},
+		"a peer that hangs": {largeCreation, 1, time.Hour, 2 * time.Second},
+		"a small creation":  {10, 1, time.Hour, time.Second},
+		"a new leader":      {largeCreation, 2, time.Hour, time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -248,7 +256,10 @@ func TestClaimsOfALargeCreationWaitForSlowerPeers(t *testing.T) {
 					added = append(added, partition(1, 1+i, 1, 2))
 				}
 				began = time.Now()
-				f.apply(added...)
+				created := f.queue(added...)
+				synctest.Wait()
+				f.queue(partition(1, 0, row.nextLeader))
+				require.NoError(t, f.r.WaitApplied(t.Context(), created))
 				require.Equal(t, row.want, time.Since(began))
 			})
 		})
