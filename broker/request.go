@@ -63,7 +63,7 @@ func (r *request) errorCode(err error) int16 {
 func (s *Server) image() *metadata.Image { return s.deps.Images.Image() }
 
 // submitToController sends cmd to the controller and waits until this node has applied the change, so that the
-// client can read its own write.
+// client can read its own write. A committed change succeeds even if that wait times out.
 func (s *Server) submitToController(
 	ctx context.Context, r *request, timeout time.Duration, cmd messages.Command,
 ) messages.Outcome {
