@@ -83,6 +83,7 @@ func (s *Service) chooseReversal(
 	rehearses := req.Reverse.Rehearse && req.Action == messages.TargetPlan
 	switch {
 	case kind != messages.ReversalNone || !topics[0].IsMirrored():
+	case req.Reverse.NoTarget && !rehearses: // this cluster follows already
 	case standing.Feeds() && rehearses, !standing.Feeds() && hasSwapped(all):
 		kind = messages.ReversalSwap
 	case rehearses:

@@ -74,6 +74,7 @@ func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T
 	toA.takeNextStep("target promote", cycle.SourceLost)
 	fix.setBrokerConfig(config.MirrorThrottledRate, nil)
 	toA.takeNextStep("reverse --no-target", cycle.SourceLost)
+	require.Regexp(t, `"kind": ?"none"`, toC.kagami(0, "reverse", "--yes", "--no-target", "--json"), "a repetition")
 	fix.produceToSource(orders, Records{Count: 20, From: 2000})
 
 	require.NoError(t, c.Restart(fix.ctx, 1))
