@@ -266,9 +266,18 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 	if !g.isEmpty() {
 		return nil
 	}
-	for at, o := range g.offsets {
-		m, found := ranges[at]
-		isInRange := found && o.Offset >= m.From && o.Offset < m.To
+	// A large stop makes many requests, so each must not visit all offsets.
+	candidates := maps.Keys(ranges)
+	if len(g.offsets) < len(ranges) {
+		candidates = maps.Keys(g.offsets)
+	}
+	for at := range candidates {
+		o, hasOffset := g.offsets[at]
+		m, hasRange := ranges[at]
+		if !hasOffset || !hasRange {
+			continue
+		}
+		isInRange := o.Offset >= m.From && o.Offset < m.To
 		committedSinceStop := !o.Mirrored && o.CommitMillis >= m.StoppedAt
 		if !isInRange || committedSinceStop || g.hasPendingTxnOffset(at) {
 			continue
