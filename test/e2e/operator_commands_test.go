@@ -174,8 +174,11 @@ func (o *operator) run(line commandLine, limit time.Duration) commandResult {
 	didNothing := result.Repeated || len(result.Unchanged) > 0 || result.Reversal.Kind == messages.ReversalNone
 	mayChange := line.verb() != "status" && login != commandLogin{}
 	mayFinishAnother := o.inDoubt && line.verb() == "switchover"
+	// A start that refuses the moved topics still selects new ones, and a repeated move takes that back.
+	mayDeselect := result.Repeated && len(o.effects) > 0 && o.effects[len(o.effects)-1].refused
+	mayHaveWork := !didNothing || mayFinishAnother || mayDeselect
 	refused := result.code > 0
-	if (!refused || line.verb() == "mirror start") && mayChange && (!didNothing || mayFinishAnother) {
+	if (!refused || line.verb() == "mirror start") && mayChange && mayHaveWork {
 		isRepetition := slices.ContainsFunc(o.effects, func(e commandEffect) bool {
 			return e.certain && line.repeats(e.line)
 		})
