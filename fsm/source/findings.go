@@ -268,8 +268,8 @@ func (l Local) describeExcluded(names []string) []protection.Finding {
 	return append(found, topicFinding(protection.KindExcluded, slices.DeleteFunc(names, isFree), excludedText)...)
 }
 
-const excludedText = "not mirrored, because " + messages.MirrorTopicsExcludeConfig + " names each topic; to mirror " +
-	"one, delete any earlier copy here, and run kagami mirror start --topics TOPICS"
+const excludedText = "not mirrored, because of an entry in " + messages.MirrorTopicsExcludeConfig + "; to mirror " +
+	"such a topic, delete any earlier copy here, and run kagami mirror start --topics TOPICS"
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; " +
 	"move that to its quarantine by retiring it there with --quarantine, or see docs/how-to/restore-a-deleted-topic.md"

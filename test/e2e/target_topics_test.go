@@ -195,7 +195,7 @@ func (w mishap) retireRecreated() {
 	w.kagami(0, "retire", "--topics", w.topic, "--yes")
 	_, err := w.b.Admin.DeleteTopic(w.ctx, w.topic)
 	require.NoError(w.t, err)
-	w.awaitStatus("mirror.topics.exclude names it")
+	w.awaitStatus("an entry in mirror.topics.exclude")
 	w.kagami(0, "mirror", "start", "--topics", w.topic)
 	w.awaitEqual(w.topic)
 }
