@@ -429,6 +429,30 @@ func (w *faultyReturn) requireAborted() messages.TargetReport {
 	return report
 }
 
+// electMissingLeaders follows the advice of docs/how-to/return.md for partitions without a leader. After an outage of
+// all brokers, Kafka fences them in any order, so the guest may be the last to leave the ISR.
+func (w *faultyReturn) electMissingLeaders() {
+	w.t.Helper()
+	testkit.Await(w.t, "the elections", func() error {
+		meta, err := w.a.Admin.Metadata(w.ctx, w.topics...)
+		if err != nil || slices.Contains(meta.Brokers.NodeIDs(), w.guest) {
+			return errors.Join(err, errors.New("the guest is not fenced"))
+		}
+		for tp := range w.want {
+			if meta.Topics[tp.Topic].Partitions[tp.Partition].Leader >= 0 {
+				continue
+			}
+			w.t.Logf("%s needs an unclean election", tp)
+			_, err := JavaTool(w.ctx, kafka.LeaderElection, "--bootstrap-server", w.source.Bootstrap(),
+				"--election-type", "unclean", "--topic", tp.Topic, "--partition", fmt.Sprint(tp.Partition))
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
 // cleanUpByHand follows steps 1 and 2 of "Clean up without Kagami" in docs/how-to/return.md.
 func (w *faultyReturn) cleanUpByHand(report messages.TargetReport) {
 	w.t.Helper()

@@ -268,6 +268,7 @@ func TestReturnFaultsAbortWhileTargetIsDown(t *testing.T) {
 				require.True(t, report.Abandoned)
 				w.write(100)
 				w.restartHosts(target.IDs()...)
+				w.electMissingLeaders()
 				w.awaitGuestFenced(true)
 				perTopic := slices.Repeat([]string{"an earlier guest as a replica|has no leader"}, len(w.topics))
 				refused := w.runJSON(1, w.name, "reverse --dry-run", "--topics", strings.Join(w.topics, ","))
