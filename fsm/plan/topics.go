@@ -100,8 +100,8 @@ func (j *judge) suitability(t *Topic) {
 		refuse(KindOtherGuest, "it is fed by the guest %d of another mirror; "+
 			"remove that target, or promote it if its Kagami is lost", t.There[fed].OtherGuests[0])
 	case leaderless >= 0:
-		refuse(KindNoLeader, "its partition %d has no leader on the target; start one of the brokers %v",
-			leaderless, t.There[leaderless].Hosts)
+		refuse(KindNoLeader, "its partition %d has no leader on the target; start one of the brokers %v, "+
+			"or run an unclean leader election if all of them are running", leaderless, t.There[leaderless].Hosts)
 	case moving >= 0:
 		j.addf(KindReassigning,
 			"topic %s is being reassigned on the target, or still has an earlier guest as a replica; "+
