@@ -65,11 +65,11 @@ func (o ReplicasOptions) withDefaults() ReplicasOptions {
 	return o
 }
 
-// partitionsParallel is the number of partitions that are opened, closed or claimed concurrently.
+// partitionsParallel is the number of partitions that are opened or closed concurrently.
 const partitionsParallel = 32
 
-// claimsMax limits the concurrent leadership claims in a multi-node cluster. It is high because
-// the journal batches many claims into one message.
+// claimsMax limits the concurrent leadership claims. It is high because they share one journal message or, on a
+// single node, one sync of the checkpoint file.
 const claimsMax = 1024
 
 // Replicas owns the topic replicas on this node, much like Kafka's ReplicaManager. Its Reconciler
@@ -107,13 +107,11 @@ func NewReplicas(ctx context.Context, o ReplicasOptions) *Replicas {
 		quarantine: rs.quarantine,
 		found:      map[messages.TopicPartition]persistence.Info{},
 	}}
-	claims := partitionsParallel
 	if o.Replicator != nil {
-		claims = claimsMax
 		open.startShards = func(ctx context.Context) { o.Replicator.startDataShards(ctx, rs) }
 	}
 	rs.Reconciler = reconcile.New(ctx, open, reconcile.Options{
-		Node: o.Node, ClaimsMax: claims, ClaimTimeout: o.ClaimTimeout, ClaimRetry: o.ClaimRetry,
+		Node: o.Node, ClaimsMax: claimsMax, ClaimTimeout: o.ClaimTimeout, ClaimRetry: o.ClaimRetry,
 		Clock: o.Clock, Logger: rs.log, PeersOpened: o.PeersOpened,
 	})
 	rs.running.Go(func() { rs.retentionLoop(ctx) })
