@@ -38,6 +38,9 @@ type cachedFile struct {
 	f     File
 	refs  int
 	dirty bool // set if the file was written since it was opened or last synced
+	// covered is set once syncfs is known to reach the file. An eviction cannot find that out, because all reads and
+	// appends would wait for the disk behind fileCache.mu.
+	covered bool
 	// syncfsNumber is 0 unless the file was closed with unsynced writes. It is then the number of the
 	// syncfs call that will make them durable.
 	syncfsNumber uint64
@@ -78,6 +81,7 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 		c.mu.Unlock()
 		return cf.f, nil
 	}
+	covered := cf.covered
 	c.mu.Unlock()
 	f, err := c.fs.OpenFile(cf.path(), create)
 	if isNotExist(err) && cf.suffix == logSuffix {
@@ -86,7 +90,10 @@ func (c *fileCache) acquire(cf *cachedFile, create bool) (File, error) {
 	if err != nil {
 		return nil, err
 	}
+	covered = covered || c.group.covers(cf.path())
+
 	c.mu.Lock()
+	cf.covered = covered
 	if cf.f != nil { // another goroutine opened the file first
 		c.refLocked(cf)
 		c.mu.Unlock()
@@ -233,7 +240,7 @@ func (c *fileCache) evictExcessLocked() (out []victim) {
 			v.wrote = true
 			v.sync = true
 			cf.dirty = false
-			if number, ok := c.group.canDeferSync(cf.path()); ok {
+			if number, ok := c.group.canDeferSync(); ok && cf.covered {
 				v.sync = false
 				cf.syncfsNumber = number
 			}

@@ -49,13 +49,17 @@ func TestEvictedDirtyFileBecomesDurable(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			fsys := &countedFS{}
-			group := &groupSync{
-				syncfs: func(*os.File) error { return c.all }, sameFS: func(string) bool { return !c.foreign },
+			var cache *fileCache
+			group := &groupSync{syncfs: func(*os.File) error { return c.all }}
+			group.sameFS = func(string) bool {
+				require.True(t, cache.mu.TryLock(), "the cache is locked while it waits for the disk")
+				cache.mu.Unlock()
+				return !c.foreign
 			}
 			if c.none {
 				group = nil
 			}
-			cache := newFileCache(fsys, 1, group)
+			cache = newFileCache(fsys, 1, group)
 			dir := t.TempDir()
 			var files []*cachedFile
 			for base := range int64(3) {

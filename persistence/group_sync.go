@@ -111,18 +111,19 @@ func (g *groupSync) sync(name string, fsync func() error) error {
 	return nil
 }
 
-// canDeferSync reports whether a file with unsynced writes may be closed without fsync. If so, the
+// covers reports whether syncfs reaches a file. It may wait for the disk. g may be nil.
+func (g *groupSync) covers(name string) bool { return g != nil && g.sameFS(name) }
+
+// canDeferSync reports whether a covered file with unsynced writes may be closed without fsync. If so, the
 // caller can make the file durable later by passing the returned number to waitForSyncfs. g may be
 // nil.
-func (g *groupSync) canDeferSync(name string) (number uint64, ok bool) {
+func (g *groupSync) canDeferSync() (number uint64, ok bool) {
 	if g == nil {
 		return 0, false
 	}
 	g.mu.Lock()
-	next := g.lastStarted + 1
-	broken := g.failure != nil
-	g.mu.Unlock()
-	return next, !broken && g.sameFS(name)
+	defer g.mu.Unlock()
+	return g.lastStarted + 1, g.failure == nil
 }
 
 // waitForSyncfs waits until the syncfs call with the given number, or a later one, has succeeded.
