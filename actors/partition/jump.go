@@ -49,7 +49,7 @@ func (w worker) keepsProducers() bool {
 }
 
 // appendJumpAndReset appends the offset jump and MIRROR_PID_RESET, as far as they are needed and an earlier attempt has
-// not.
+// not. The caller holds a disk slot.
 func (w worker) appendJumpAndReset(ctx context.Context) error {
 	log := w.replica.Log()
 	sourceID := w.manager.config.Source.SourceClusterID(w.mirror)

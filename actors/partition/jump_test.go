@@ -2,14 +2,19 @@ package partition
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"go.uber.org/zap"
 
+	"kagami/internal/clock"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/groups"
+	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
 
@@ -141,4 +146,26 @@ func TestSwitchoverMarksOnlyLogsWithTransactionsOrLag(t *testing.T) {
 			require.Nil(t, n.skipped.Load())
 		})
 	}
+}
+
+// countedReplica counts how often its log is asked for.
+type countedReplica struct {
+	idleReplica
+	uses atomic.Int32
+}
+
+func (r *countedReplica) Log() persistence.Log {
+	r.uses.Add(1)
+	return r.idleReplica.Log()
+}
+
+func TestEndOfStopReadsNoLogWithoutADiskSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := &Manager{config: Config{Clock: clock.Wall{}, Log: zap.NewNop()}, diskSlots: make(chan struct{}, 1)}
+		m.diskSlots <- struct{}{}
+		r := &countedReplica{}
+		go worker{manager: m, replica: r}.resetProducers(t.Context())
+		synctest.Wait()
+		require.Zero(t, r.uses.Load())
+	})
 }

@@ -298,7 +298,9 @@ func (r *rollback) AppendMirrored(batches []byte) error {
 }
 
 // Append implements [cut.Log].
-func (r *rollback) Append(batches []byte) error { return r.appendControlBatch(r.ctx, batches) }
+func (r *rollback) Append(batches []byte) error {
+	return r.withDiskSlot(r.ctx, func() error { return r.appendControlBatch(r.ctx, batches) })
+}
 
 // BeforeGap implements [cut.Log]. It yields nothing if the log is too large to be restored.
 func (r *rollback) BeforeGap(from, end int64) cut.Batches {

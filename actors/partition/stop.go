@@ -156,14 +156,12 @@ func isPermanent(err error) bool {
 		errors.Is(err, messages.ErrInvalidRequest) || errors.Is(err, messages.ErrUnsupportedVersion)
 }
 
-// appendControlBatch writes control batches, with a timeout.
+// appendControlBatch writes control batches, with a timeout. The caller holds a disk slot.
 func (w worker) appendControlBatch(ctx context.Context, b []byte) error {
-	return w.withDiskSlot(ctx, func() error {
-		ctx, cancel := context.WithTimeoutCause(ctx, stopAppendLimit, messages.ErrTimedOut)
-		defer cancel()
-		_, err := w.replica.AppendInternal(ctx, b)
-		return err
-	})
+	ctx, cancel := context.WithTimeoutCause(ctx, stopAppendLimit, messages.ErrTimedOut)
+	defer cancel()
+	_, err := w.replica.AppendInternal(ctx, b)
+	return err
 }
 
 // endTransactions appends an ABORT marker for each open transaction, because the source's
@@ -201,7 +199,7 @@ func (w worker) appendMarkers(ctx context.Context) error {
 			now := w.manager.config.Clock.Now().UnixMilli()
 			markers = append(markers, marker(txn.ProducerID, txn.ProducerEpoch, coordinatorEpochOf(log, txn), now)...)
 		}
-		if err := w.appendControlBatch(ctx, markers); err != nil {
+		if err := w.withDiskSlot(ctx, func() error { return w.appendControlBatch(ctx, markers) }); err != nil {
 			return fmt.Errorf("producer %d: %w", open[0].ProducerID, err)
 		}
 	}
@@ -223,7 +221,9 @@ func (w worker) resetProducers(ctx context.Context) bool {
 			_, err = w.replica.SetMode(ctx, messages.ModeSealed)
 		}
 		if err == nil {
-			err = w.appendJumpAndReset(ctx)
+			// The slot also covers the reads. Thousands of them at once would hold up the delivery of the journal until
+			// the node counts as isolated, and each file would be closed again before its append.
+			err = w.withDiskSlot(ctx, func() error { return w.appendJumpAndReset(ctx) })
 		}
 		if err == nil {
 			err = w.restorePlain(ctx)
