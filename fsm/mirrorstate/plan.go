@@ -116,8 +116,8 @@ func (p *planner) setLastMirrorEpoch(w fsm.Write) {
 	epochs, ok := p.epochs[w.Mirror]
 	if !ok {
 		epochs = map[messages.TopicPartition]int32{}
-		if m := p.base.mirrors[w.Mirror]; m != nil {
-			maps.Copy(epochs, m.epochs)
+		if m := p.base.mirrors[w.Mirror]; m != nil && m.epochs != nil {
+			epochs = maps.Clone(m.epochs)
 		}
 		p.epochs[w.Mirror] = epochs
 	}
