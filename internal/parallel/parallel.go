@@ -9,14 +9,17 @@ import (
 
 // For calls f(0) to f(n-1) in at most limit goroutines, and waits for all calls.
 func For(n, limit int, f func(i int)) {
-	if n == 1 {
-		f(0)
+	if min(n, limit) == 1 {
+		for i := range n {
+			f(i)
+		}
 		return
 	}
 	var next atomic.Int64
 	var workers sync.WaitGroup
 	for range min(n, limit) {
 		workers.Go(func() {
+			GrowStack()
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
 				f(i)
 			}

@@ -1,6 +1,7 @@
 package shard
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,10 +11,10 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
 
 	"kagami/cluster/bus/guard"
 	"kagami/cluster/journal"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -154,30 +155,33 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 	return nil
 }
 
-// concurrentRemovalsMax limits the truncations and deletions that a shard applies at a time.
-const concurrentRemovalsMax = 64
+const (
+	// applyWorkersMax limits the entries that a shard applies at a time.
+	applyWorkersMax = 64
+	// entriesPerWorker is how many entries are worth another goroutine, if they need no fsync.
+	entriesPerWorker = 16
+)
 
-// applyEntries applies the entries of one message, which belong to different partitions. Entries
-// that remove records are applied concurrently, because each needs several fsyncs. Otherwise a
-// failback that truncates many partitions would delay the heartbeats that follow in the stream.
+// applyEntries applies the entries of one message, which belong to different partitions. Each can wait for the disk:
+// an append to an idle log opens its file and reads its last page, and a removal needs several fsyncs. They are applied
+// concurrently, or a failover or failback of many partitions would delay the heartbeats that follow in the stream.
 func (s *Shard) applyEntries(ctx context.Context, sequence uint64, entries []journal.Entry, own []*Proposal) error {
-	var removals errgroup.Group
-	removals.SetLimit(concurrentRemovalsMax)
-	apply := func(i int) error {
+	workers := 1 + len(entries)/entriesPerWorker
+	for _, e := range entries {
+		if journal.RemovesBytes(e.Op) || e.Op.Kind == journal.OpRaiseLogStart {
+			workers++
+		}
+	}
+
+	errs := make([]error, len(entries))
+	parallel.For(len(entries), min(workers, applyWorkersMax), func(i int) {
 		var waiting *Proposal
 		if own != nil {
 			waiting = own[i]
 		}
-		return s.applier.Apply(ctx, journal.At(sequence, i), entries[i], waiting)
-	}
-	for i, e := range entries {
-		if journal.RemovesBytes(e.Op) || e.Op.Kind == journal.OpRaiseLogStart {
-			removals.Go(func() error { return apply(i) })
-		} else if err := apply(i); err != nil {
-			return errors.Join(err, removals.Wait())
-		}
-	}
-	return removals.Wait()
+		errs[i] = s.applier.Apply(ctx, journal.At(sequence, i), entries[i], waiting)
+	})
+	return cmp.Or(errs...)
 }
 
 // advance records the last applied message and wakes WaitApplied.
