@@ -273,7 +273,7 @@ func ErrorResponse(r Request, err error) Response {
 		return &Synced{Err: err}
 	case Leave:
 		return &Left{Err: err}
-	case Commit, DeleteOffsets, Follow, Clamp:
+	case Commit, DeleteOffsets, Follow, Clamp, SkipMarkers:
 		return &Committed{Err: err}
 	case Fetch:
 		return &Fetched{Err: err}
