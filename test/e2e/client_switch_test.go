@@ -37,7 +37,8 @@ and retries with the same client instance.
 - **restart**: The client did not recover in that time. Create a new instance.
 - **duplicates**: Records that are in the log twice, because the producer has retried them on Kagami. Only an idempotent
   producer can avoid them. kcat and sarama run with idempotence, which is not their default. kafkajs and
-  segmentio/kafka-go run without it.
+  segmentio/kafka-go run without it. The latter writes a duplicate only if its few retries outlast the failover. An
+  application that itself sends a failed record again can write one with any client.
 
 Transactional IDs are not mirrored, so a transactional producer gets INVALID_PRODUCER_ID_MAPPING, which most clients
 treat as fatal. kcat's consumer keeps reading, but does not reconnect to its group coordinator and cannot commit.
@@ -212,6 +213,9 @@ func (c *switchedClient) finish(w *fixture) string {
 			cells = append(cells, "not offered")
 		case err != nil:
 			cells = append(cells, "restart")
+		case role.name == "producer" && c.lacks[featIdempotent] != "":
+			// The count depends on how long the failover takes, and a 0 would read like a promise.
+			cells = append(cells, "continues, duplicates possible")
 		case role.name == "producer":
 			cells = append(cells, fmt.Sprint("continues, duplicates: ", c.countDuplicates(w)))
 		default:
