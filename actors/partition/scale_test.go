@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -35,6 +36,13 @@ type idleReplica struct {
 	mode  atomic.Int32
 	mu    sync.Mutex
 	watch func()
+}
+
+// sourceWithoutMirrors is like Apache Kafka. Every partition would search the mirrors of a fakeSource for all others.
+type sourceWithoutMirrors struct{ fakeSource }
+
+func (*sourceWithoutMirrors) SourceMirrors(context.Context, string) (fetch.Mirrors, error) {
+	return fetch.Mirrors{}, nil
 }
 
 // emptyLog implements the methods of persistence.Log that the actor calls.
@@ -142,7 +150,7 @@ func (m *memoryNode) start(t *testing.T, replicas func(messages.TopicPartition) 
 	})
 	states.Apply(m.image, nil)
 	m.partitions = NewManager(t.Context(), Config{
-		System: system, Node: 1, Source: &fakeSource{lastMirrorEpoch: messages.NoEpoch}, Bumper: m, States: m,
+		System: system, Node: 1, Source: &sourceWithoutMirrors{}, Bumper: m, States: m,
 		Clock: clock.Wall{}, Log: zap.NewNop(),
 		Fetchers: fetchers, Replica: replicas, Policy: fsm.DefaultRetryPolicy, Random: func() float64 { return 0 },
 	})
@@ -181,7 +189,13 @@ func (m *memoryNode) countInState(s messages.State) (n int) {
 	return n
 }
 
+// On virtual time, no request times out however slow the machine is.
 func TestManyPartitionsUseLittleMemoryAndBatchRequests(t *testing.T) {
+	synctest.Test(t, startAndStopManyPartitions)
+}
+
+func startAndStopManyPartitions(t *testing.T) {
+	t.Helper()
 	many := max(sample.Count(5000), 1000)
 	c := &memoryNode{
 		log:   &actortest.StateLog{Delay: 2 * time.Millisecond},

@@ -20,6 +20,7 @@ import (
 	"kagami/messages/jumps"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
+	"kagami/test/virtual"
 )
 
 // fakeNode reports every partition as protected with a lag of 1, except for one that has failed and
@@ -188,7 +189,13 @@ func TestPagesCoverEveryPartitionOnceWhileANodeIsDown(t *testing.T) {
 	require.Equal(t, "t000019", allPages[partitionRow](t, c, "partitions", "sort=-name")[0].Topic)
 }
 
+// On virtual time, every node responds within nodeTimeout however slow the machine is.
 func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
+	virtual.Run(t, findOneFailureAmong100000Partitions)
+}
+
+func findOneFailureAmong100000Partitions(t *testing.T) {
+	t.Helper()
 	c, nodes := newCluster(t, newImage(t, 1000, 100, 1))
 	m := query[overview](t, c, "overview", "").Mirrors[0]
 	require.Equal(t, verdict{Level: protection.Protected, Lag: 100_000}, m.verdict)
@@ -211,10 +218,12 @@ func TestOneFailureAmong100000PartitionsIsFound(t *testing.T) {
 }
 
 func TestTooManyTopicsAreSortedByNameWithAWarning(t *testing.T) {
-	c, _ := newCluster(t, newImage(t, measuredTopicsMax+1, 1, 1))
-	p := query[page[topicRow]](t, c, "topics", "sort=-lag")
-	require.Equal(t, []any{"t000000", int64(1), 1}, []any{p.Rows[0].Topic, p.Rows[0].Lag, len(p.Warnings)})
-	require.Empty(t, query[page[topicRow]](t, c, "topics", "sort=-lag&search=t00001").Warnings)
+	virtual.Run(t, func(t *testing.T) {
+		c, _ := newCluster(t, newImage(t, measuredTopicsMax+1, 1, 1))
+		p := query[page[topicRow]](t, c, "topics", "sort=-lag")
+		require.Equal(t, []any{"t000000", int64(1), 1}, []any{p.Rows[0].Topic, p.Rows[0].Lag, len(p.Warnings)})
+		require.Empty(t, query[page[topicRow]](t, c, "topics", "sort=-lag&search=t00001").Warnings)
+	})
 }
 
 func TestMirrorIsAtRiskIfNoNodeReportsAPartition(t *testing.T) {
