@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -28,6 +29,10 @@ import (
 // rotate the key and scan the journal's files. This is optional because JetStream's Raft logs take
 // 20 to 190 s to drop purged data, regardless of the write rate.
 const secretsLongEnv = "KAGAMI_SECRETS_LONG"
+
+// raftCompactionInterval is how often JetStream compacts a stream's Raft log. The first time can come before the filler
+// data has been written.
+const raftCompactionInterval = 2 * time.Minute
 
 // Rolling restarts enable encryption in a running cluster. Afterwards no data directory contains a
 // plaintext secret, and a node without the key cannot start.
@@ -74,7 +79,7 @@ func TestRollingRestartEnablesEncryption(t *testing.T) {
 	clean := func(what string, scanner *leak.Scanner, key string) {
 		t.Helper()
 		_, cl, _ := nodetest.Connect(t, c.Nodes[1].Kafka())
-		testkit.AwaitWithin(t, testkit.Timeout, what, func() error {
+		testkit.AwaitWithin(t, 2*raftCompactionInterval+testkit.Timeout, what, func() error {
 			// Write filler data, because JetStream removes purged data from disk only after another
 			// 2 MiB of writes. Heartbeats alone would take too long to write that much.
 			for range filling {
