@@ -80,7 +80,10 @@ func newPacer(
 func (p *pacer) await(ctx context.Context) bool {
 	for {
 		wait, ok := p.takeTurn()
-		if p.clock.Sleep(ctx, wait) != nil || ok {
+		if wait > 0 && p.clock.Sleep(ctx, wait) != nil {
+			return false
+		}
+		if ok {
 			return ctx.Err() == nil
 		}
 	}
