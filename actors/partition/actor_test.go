@@ -71,7 +71,9 @@ func (f *fakeSource) CommonPrefix(
 	if f.prefix == nil {
 		return fetch.Prefix{End: limit}, nil
 	}
-	return fetch.Prefix{End: min(limit, f.prefix.End), Proven: f.prefix.Proven}, nil
+	prefix := *f.prefix
+	prefix.End = min(limit, prefix.End)
+	return prefix, nil
 }
 
 func (f *fakeSource) SourceEpoch(ctx context.Context, _ string, _ messages.TopicPartition) (int32, error) {

@@ -95,15 +95,17 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		plan.offset = min(plan.offset, epochEndOffset(log, max(lastMirrorEpoch, own)))
 	}
 
-	lacksRewoundRecords := failback && facts.Rewound && prefix.SourceStart < log.LogStart()
+	sharedEnd := plan.offset
+	startPosition := facts.KeepBelow.At(w.tp.Partition)
+	lacksRewoundRecords := failback && facts.Rewound && max(prefix.SourceStart, startPosition) < log.LogStart()
 	if plan.offset <= log.LogStart() || lacksRewoundRecords {
 		// The truncation removes every local record, so plan.offset is where fetching restarts.
 		// Restart no later than the source's log start offset. Otherwise the copy would lack source
 		// records that local retention has already deleted.
 		plan.offset = min(plan.offset, prefix.SourceStart)
 	}
-	if start := facts.KeepBelow.At(w.tp.Partition); start <= prefix.SourceEnd {
-		plan.offset = max(plan.offset, min(start, w.replica.State().End))
+	if startPosition <= prefix.SourceEnd {
+		plan.offset = max(plan.offset, min(startPosition, w.replica.State().End))
 	}
 
 	if plan.logTail, err = scanTail(w.replica, plan.offset, own); err != nil {
@@ -120,6 +122,13 @@ func (w worker) planTruncation(ctx context.Context, facts StartFacts) (truncatio
 		plan.why = messages.Removal{
 			Reason: messages.RemovalReturn,
 			Detail: "the records were returned to the source and are mirrored from there",
+		}
+	case lacksRewoundRecords && sharedEnd > log.LogStart():
+		plan.why = messages.Removal{
+			Reason:   messages.RemovalFailback,
+			LostFrom: sharedEnd,
+			Detail: fmt.Sprintf("failback with last mirror epoch %d: the whole log is copied again, because the "+
+				"rewound source has older records; it lacks only those from offset %d", lastMirrorEpoch, sharedEnd),
 		}
 	case failback:
 		plan.why = messages.Removal{

@@ -125,3 +125,29 @@ func TestPlanTruncationTellsALocalCommitFromThatOfAStop(t *testing.T) {
 		require.Equal(t, want, plan.why.Reason)
 	}
 }
+
+// The log has the offsets 10 to 29. The source has been rewound to offset 20, and begins at 0.
+func TestFailbackAfterARewindCopiesAgainOnlyForDeletedRecords(t *testing.T) {
+	log := fillLog(t, diskLog(t), 10, [3]int64{0, 9, 3}, [3]int64{10, 19, 3}, [3]int64{20, 29, 3})
+	for _, tc := range []struct {
+		name                     string
+		keepBelow                messages.StartOffsets
+		wantOffset, wantLostFrom int64
+	}{
+		{name: "deleted here", wantOffset: 0, wantLostFrom: 20},
+		{name: "left out by the start position", keepBelow: messages.StartOffsets{10}, wantOffset: 20},
+		{name: "both", keepBelow: messages.StartOffsets{5}, wantOffset: 5, wantLostFrom: 20},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			source := &fakeSource{prefix: &fetch.Prefix{End: 20, Proven: true, SourceEnd: 25}}
+			w := worker{manager: &Manager{config: Config{Source: source}}, replica: logReplica{log: log}}
+			facts := StartFacts{Rewound: true, KeepBelow: tc.keepBelow}
+			facts.Source = messages.Epochs{3}
+			plan, err := w.planTruncation(t.Context(), facts)
+			require.NoError(t, err)
+			require.Equal(t, tc.wantOffset, plan.offset)
+			require.Equal(t, tc.wantLostFrom, plan.why.LostFrom)
+			require.Contains(t, plan.why.Detail, "from offset 20")
+		})
+	}
+}
