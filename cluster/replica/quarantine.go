@@ -255,7 +255,11 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 	})
 	for name := range topics {
 		t := img.Topic(name)
-		if t == nil || (t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused) {
+		if t == nil {
+			continue
+		}
+		q.ObserveMirror(name, t.Key(0), t.Mirror)
+		if t.Desired != messages.DesiredActive && t.Desired != messages.DesiredPaused {
 			continue
 		}
 		// Tell the quarantine the topic's retention settings, so that it can keep records that
@@ -269,11 +273,6 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 				p.RetentionBytes = max(s.retentionBytes, -1)
 			}
 			q.ObservePolicy(name, t.Key(0), p)
-		}
-	}
-	for name := range topics {
-		if t := img.Topic(name); t != nil {
-			q.ObserveMirror(name, t.Mirror)
 		}
 	}
 	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {

@@ -50,11 +50,11 @@ func (n Notice) fileName() string {
 	return n.ID + "." + cmp.Or(string(n.Fate), "removed") + noticeSuffix
 }
 
-// ObserveMirror records which mirror a topic belongs to, if any. It must follow [Store.ObservePolicy].
-func (s *Store) ObserveMirror(topic, mirror string) {
+// ObserveMirror records which mirror a topic belongs to, if any. key is the key of the topic's partition 0.
+func (s *Store) ObserveMirror(topic string, key messages.PartitionKey, mirror string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h, known := s.policies[topic]; known && h.Mirror != mirror {
+	if h := s.historyLocked(topic, key); h.Mirror != mirror {
 		h.Mirror = mirror
 		s.policies[topic] = h
 		s.policiesDirty = true

@@ -16,8 +16,7 @@ import (
 func newMirroredFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := newFixture(t, 1)
-	f.ObservePolicy("t", info.Key, Policy{})
-	f.ObserveMirror("t", "m")
+	f.ObserveMirror("t", info.Key, "m")
 	record := func(producer int64, sequence int32) []byte {
 		props := batch.Props{ProducerID: producer, BaseSequence: sequence, Attributes: batch.AttrTransactional}
 		return batch.Append(nil, props, batch.Record{})
@@ -36,10 +35,11 @@ func (f *fixture) takeNotice() Notice {
 
 func TestNoticeCountsOnlyCommittedRecordsThatAreNoCopies(t *testing.T) {
 	for removal, want := range map[messages.Removal]int64{
-		{Reason: messages.RemovalFailback}:            4,
-		{Reason: messages.RemovalReversal}:            0,
-		{Reason: messages.RemovalRecopy, LostFrom: 2}: 2,
-		{Reason: messages.RemovalRecopy, LostFrom: 5}: 2, // they lose their COMMIT marker
+		{Reason: messages.RemovalFailback}:              4,
+		{Reason: messages.RemovalFailback, LostFrom: 8}: 0,
+		{Reason: messages.RemovalReversal}:              0,
+		{Reason: messages.RemovalRecopy, LostFrom: 2}:   2,
+		{Reason: messages.RemovalRecopy, LostFrom: 5}:   2, // they lose their COMMIT marker
 	} {
 		for _, retention := range []int64{hourMillis, 0} {
 			f := newMirroredFixture(t)
@@ -55,6 +55,22 @@ func TestNoticeCountsOnlyCommittedRecordsThatAreNoCopies(t *testing.T) {
 			require.Empty(t, f.Notices())
 		}
 	}
+}
+
+// A topic has no known settings until the source's have been copied, or on a node that has joined after the failover.
+func TestMirrorOfATopicIsKnownBeforeItsSettings(t *testing.T) {
+	f := newMirroredFixture(t)
+	require.NoError(t, f.SavePolicies())
+	f.reopen()
+	retirement := Request{Info: info, To: 8, Removal: messages.Removal{Reason: messages.RemovalTopicRetired}}
+	require.Equal(t, "m", f.Describe(f.log, retirement).Mirror)
+	current, _ := f.Policies("t")
+	require.Equal(t, Policy{RetentionMillis: -1, RetentionBytes: -1}, current)
+
+	f.ObservePolicy("t", info.Key, Policy{RetentionMillis: hourMillis})
+	require.Equal(t, "m", f.Describe(f.log, retirement).Mirror)
+	_, replaced := f.Policies("t")
+	require.Empty(t, replaced, "the first settings do not shorten the retention")
 }
 
 func TestNoticeIsCorrectedWhenATransactionIsCommittedAgain(t *testing.T) {

@@ -101,6 +101,16 @@ type policyHistory struct {
 	Mirror   string                `json:"mirror,omitempty"` // see [Store.ObserveMirror]
 	Current  Policy                `json:"current"`
 	Replaced []replacedPolicy      `json:"replaced,omitempty"`
+	// Unobserved means that no settings are known yet. Current is then unlimited.
+	Unobserved bool `json:"unobserved,omitempty"`
+}
+
+// historyLocked returns the history of a topic, or a new one if the topic is unknown or was recreated.
+func (s *Store) historyLocked(topic string, key messages.PartitionKey) policyHistory {
+	if h, known := s.policies[topic]; known && h.Key == key {
+		return h
+	}
+	return policyHistory{Key: key, Current: Policy{RetentionMillis: -1, RetentionBytes: -1}, Unobserved: true}
 }
 
 type replacedPolicy struct {
@@ -114,10 +124,10 @@ type replacedPolicy struct {
 func (s *Store) ObservePolicy(topic string, key messages.PartitionKey, p Policy) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	h, known := s.policies[topic]
+	h := s.historyLocked(topic, key)
 	switch {
-	case !known || h.Key != key:
-		h = policyHistory{Key: key}
+	case h.Unobserved:
+		h.Unobserved = false
 		// No earlier retention settings are known for this topic. A very short retention may have been
 		// set just before mirroring started, to empty the topic. Assume that the retention was
 		// unlimited until now, so that the records that the source deletes are quarantined.
