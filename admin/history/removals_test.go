@@ -132,6 +132,7 @@ func TestUncleanElectionCostsAtLeastWhatReplicasReturnWith(t *testing.T) {
 func TestDeletionIsExactOnceEveryPartitionIsCounted(t *testing.T) {
 	var s script
 	s.request(messages.AuditTopicDeleted, "t", ops).change.Was = &messages.Membership{Partitions: 2}
+	s.requireCost(t, cost.Cost{})
 	s.remove(messages.RemovalDeleteTopic, 0, 7)
 	s.requireCost(t, cost.Cost{Records: 7})
 	s.remove(messages.RemovalDeleteTopic, 1, 0)

@@ -66,7 +66,7 @@ func (a *Account) Loss() Cost {
 
 // Total returns the loss together with the removals, or nil if the incident has moved, removed and compared nothing.
 func (a *Account) Total() *Cost {
-	hasRemoved := len(a.removals) > 0 || a.isUncounted
+	hasRemoved := len(a.removals) > 0 || a.LacksCounts()
 	if len(a.moves) == 0 && !hasRemoved && !a.hasCompared {
 		return nil
 	}
