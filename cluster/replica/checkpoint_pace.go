@@ -80,10 +80,7 @@ func newPacer(
 func (p *pacer) await(ctx context.Context) bool {
 	for {
 		wait, ok := p.takeTurn()
-		if wait > 0 && p.clock.Sleep(ctx, wait) != nil {
-			return false
-		}
-		if ok {
+		if p.clock.Sleep(ctx, wait) != nil || ok {
 			return ctx.Err() == nil
 		}
 	}

@@ -29,6 +29,9 @@ func (Wall) AfterFunc(d time.Duration, f func()) func() bool { return time.After
 
 // Sleep implements [Clock].
 func (Wall) Sleep(ctx context.Context, d time.Duration) error {
+	if d <= 0 { // on virtual time, many concurrent timers without a duration make the race detector abort
+		return context.Cause(ctx)
+	}
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
