@@ -237,8 +237,9 @@ func (n *Node) openJournal(ctx context.Context) error {
 			IsolatedAfter:     n.cfg.cluster.DeadAfter,
 			HeartbeatInterval: max(n.cfg.cluster.DeadAfter/5, 100*time.Millisecond),
 			Trim:              n.journalTrimView, TrimInterval: max(2*n.cfg.checkpointInterval, time.Second),
-			TrimBytes: n.cfg.cluster.JournalBytesMax / 2,
-			BytesMax:  n.cfg.cluster.JournalBytesMax, Clock: n.clock, Logger: n.log,
+			ApplyParallel: n.cfg.limits.DiskParallelism(),
+			TrimBytes:     n.cfg.cluster.JournalBytesMax / 2,
+			BytesMax:      n.cfg.cluster.JournalBytesMax, Clock: n.clock, Logger: n.log,
 		},
 	})
 	if err != nil {

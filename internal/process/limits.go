@@ -48,8 +48,8 @@ func ReadLimits() Limits {
 func (l Limits) MaxCachedFiles() int { return min(1<<16, l.files/4) }
 
 // DiskParallelism returns how many logs may be flushed at once. The same limit applies separately
-// to truncating logs and to closing them to appends during a failover. The limit is derived from
-// the open file limit, because each of these operations opens a few extra files.
+// to truncating logs, to closing them to appends during a failover, and to each journal shard. The
+// limit is derived from the open file limit, because each of these operations opens a few extra files.
 func (l Limits) DiskParallelism() int { return max(1, min(256, l.files/32)) }
 
 // bufferBytes returns the memory budget for each of these: mirror fetches, queued requests, queued

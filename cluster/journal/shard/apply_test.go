@@ -45,7 +45,7 @@ func TestEntriesOfAMessageWaitForTheDiskTogether(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				node := &slowDiskNode{failAt: journal.At(2, 1)}
-				s := &Shard{applier: node}
+				s := &Shard{applier: node, set: &Set{opts: Options{}.WithDefaults()}}
 				entries := slices.Repeat([]journal.Entry{{Op: tc.op}}, tc.count)
 				began := time.Now()
 				require.NoError(t, s.applyEntries(t.Context(), 1, entries, nil))
@@ -56,4 +56,14 @@ func TestEntriesOfAMessageWaitForTheDiskTogether(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLowFileLimitAppliesFewerEntriesAtATime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &Shard{applier: &slowDiskNode{}, set: &Set{opts: Options{ApplyParallel: 2}.WithDefaults()}}
+		entries := slices.Repeat([]journal.Entry{{Op: journal.Operation{Kind: journal.OpAppend}}}, 100)
+		began := time.Now()
+		require.NoError(t, s.applyEntries(t.Context(), 1, entries, nil))
+		require.Equal(t, 50*time.Millisecond, time.Since(began))
+	})
 }

@@ -95,8 +95,11 @@ type Options struct {
 	// BytesMax is the size limit of each stream, of which a quarter is kept free for operations other
 	// than the appends of producers and mirrors. Zero keeps nothing free.
 	BytesMax int64
-	Clock    clock.Clock // default clock.Wall
-	Logger   *zap.Logger
+	// ApplyParallel limits the entries that a shard applies at a time, each of which opens files. The default and
+	// the maximum is 64.
+	ApplyParallel int
+	Clock         clock.Clock // default clock.Wall
+	Logger        *zap.Logger
 }
 
 // The backoff before a lost message is resent stays short, so that writes resume soon after
@@ -113,6 +116,7 @@ func (o Options) WithDefaults() Options {
 	o.FollowRetry = cmp.Or(o.FollowRetry, time.Second)
 	o.TrimInterval = cmp.Or(o.TrimInterval, 10*time.Second)
 	o.TrimBytes = cmp.Or(o.TrimBytes, 1<<30)
+	o.ApplyParallel = min(cmp.Or(o.ApplyParallel, applyWorkersMax), applyWorkersMax)
 	if o.Clock == nil {
 		o.Clock = clock.Wall{}
 	}

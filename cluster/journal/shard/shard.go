@@ -156,7 +156,7 @@ func (s *Shard) applyMessage(ctx context.Context, sequence uint64, payload []byt
 }
 
 const (
-	// applyWorkersMax limits the entries that a shard applies at a time.
+	// applyWorkersMax limits [Options].ApplyParallel.
 	applyWorkersMax = 64
 	// entriesPerWorker is how many entries are worth another goroutine, if they need no fsync.
 	entriesPerWorker = 16
@@ -174,7 +174,7 @@ func (s *Shard) applyEntries(ctx context.Context, sequence uint64, entries []jou
 	}
 
 	errs := make([]error, len(entries))
-	parallel.For(len(entries), min(workers, applyWorkersMax), func(i int) {
+	parallel.For(len(entries), min(workers, s.set.opts.ApplyParallel), func(i int) {
 		var waiting *Proposal
 		if own != nil {
 			waiting = own[i]
