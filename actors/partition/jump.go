@@ -107,6 +107,8 @@ func (w worker) moveGroups(ctx context.Context) {
 		return
 	}
 
+	// These reads take no disk slot. That of the marker's append has paced them, and the file could be closed again
+	// during another wait.
 	marker, err := findMarker(log, sealed)
 	if err == nil && marker.IsControl() {
 		err = w.manager.config.SkipMarkers(ctx, groups.MarkerRange{

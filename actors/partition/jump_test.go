@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"runtime"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -148,24 +149,28 @@ func TestSwitchoverMarksOnlyLogsWithTransactionsOrLag(t *testing.T) {
 	}
 }
 
-// countedReplica counts how often its log is asked for.
-type countedReplica struct {
+// watchedReplica notes that its log is asked for, and ends the goroutine that does so.
+type watchedReplica struct {
 	idleReplica
-	uses atomic.Int32
+	isRead atomic.Bool
 }
 
-func (r *countedReplica) Log() persistence.Log {
-	r.uses.Add(1)
-	return r.idleReplica.Log()
+func (r *watchedReplica) Log() persistence.Log {
+	r.isRead.Store(true)
+	runtime.Goexit()
+	return nil
 }
 
 func TestEndOfStopReadsNoLogWithoutADiskSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Manager{config: Config{Clock: clock.Wall{}, Log: zap.NewNop()}, diskSlots: make(chan struct{}, 1)}
 		m.diskSlots <- struct{}{}
-		r := &countedReplica{}
+		r := &watchedReplica{}
 		go worker{manager: m, replica: r}.resetProducers(t.Context())
 		synctest.Wait()
-		require.Zero(t, r.uses.Load())
+		require.False(t, r.isRead.Load())
+		<-m.diskSlots
+		synctest.Wait()
+		require.True(t, r.isRead.Load())
 	})
 }

@@ -38,7 +38,8 @@ type idleReplica struct {
 	watch func()
 }
 
-// sourceWithoutMirrors is like Apache Kafka. Every partition would search the mirrors of a fakeSource for all others.
+// sourceWithoutMirrors reports no mirrors, like Apache Kafka. With those of a fakeSource, each partition would look up
+// the epochs of its whole topic, which takes quadratic time.
 type sourceWithoutMirrors struct{ fakeSource }
 
 func (*sourceWithoutMirrors) SourceMirrors(context.Context, string) (fetch.Mirrors, error) {
