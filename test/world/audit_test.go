@@ -89,6 +89,9 @@ func (s *site) runAudited(input, command string) result {
 	d.began = time.Now()
 	r := s.runOn(s.login, input, command+" --command-config "+login)
 	d.ended = time.Now()
+	if pendingStop.MatchString(r.err) { // the cluster may still be working on the request
+		d.ended = d.ended.Add(5 * time.Second)
+	}
 	switch {
 	case !r.ok():
 		d.effect = min(d.effect, unknownEffect)
@@ -149,10 +152,15 @@ func (s *site) noteStakes(d *deed) {
 			theirs = s.source.read(topic)
 		}
 		ours := s.read(topic)
-		d.lostMax += int64(len(ours.pending))
+		d.lostMax += int64(len(ours.pending) + ours.doomed)
+		if len(ours.unavailable) > 0 { // it cannot be read, so only the number of all values limits its records
+			d.lostMax += s.serial.Load()
+		}
 		for value, r := range ours.readable {
 			if same, shared := theirs.readable[value]; !shared || same.offset != r.offset || same.epoch != r.epoch {
-				d.atStake[value] = true
+				// A record that a rollback has appended again is a copy, even if its owner has purged the original.
+				mayBeCopy := !removesCopy && !r.transactional && s.source.hasPurged(topic, value)
+				d.atStake[value] = !mayBeCopy
 				d.lostMax++
 			}
 		}
@@ -188,11 +196,17 @@ func (m *move) noteCost() {
 		reported = 0
 	}
 	// A stop has no report, and that of a rewind omits the lag. The audit then adds a lag that no client was told, so
-	// the oracle can bound it only by all records of the source. The tests of admin/history/cost have exact figures.
+	// the oracle can bound it only by all records and offset jumps of the source. The tests of admin/history/cost have
+	// exact figures.
 	hasUnknownLag := slices.ContainsFunc(m.report.Topics, func(t failover.TopicReport) bool { return t.Missing < 0 })
 	if m.plain || m.rewind != nil || hasUnknownLag {
 		for _, topic := range m.to.source.knownTopics("") {
-			unreported += int64(len(m.to.source.recordsOf(topic)))
+			unreported += int64(len(m.to.source.recordsOf(topic))) + m.to.jumped[topic]
+		}
+	}
+	for _, topic := range m.report.Topics {
+		for _, jump := range topic.Jumps {
+			m.to.jumped[topic.Name] += jump.Size()
 		}
 	}
 	for _, d := range m.to.deeds {
@@ -238,10 +252,13 @@ func (d *deed) matches(in incident) bool {
 // compareAudit returns the first difference between what was done and the commands in the audit.
 func compareAudit(deeds []*deed, audit []incident) error {
 	var attempts []incident // of one command and those that it repeats
+	var lostMax int64       // an attempt that is partly refused leaves less at stake for the next
 	for _, d := range deeds {
 		if d.effect != changedByNow {
 			attempts = nil
+			lostMax = 0
 		}
+		lostMax = max(lostMax, d.lostMax)
 		if len(audit) > 0 && d.effect != unchanged && d.matches(audit[0]) {
 			attempts = append(attempts, audit[0])
 			audit = audit[1:]
@@ -256,8 +273,8 @@ func compareAudit(deeds []*deed, audit []incident) error {
 		for _, in := range attempts {
 			cost += in.Cost.Records
 		}
-		if cost < d.lost || cost > d.lostMax {
-			return fmt.Errorf("the audit counts %d records for %s, which has cost %d to %d", cost, d, d.lost, d.lostMax)
+		if cost < d.lost || cost > lostMax {
+			return fmt.Errorf("the audit counts %d records for %s, which has cost %d to %d", cost, d, d.lost, lostMax)
 		}
 		if d.lossless && !attempts[0].Cost.Exact {
 			return fmt.Errorf("the audit does not know that %s has lost nothing", d)

@@ -97,6 +97,12 @@ func (l ledger) knows(topic, value string) bool {
 	return known
 }
 
+func (l ledger) hasPurged(topic, value string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.records[topic][value].purged
+}
+
 // recordsOf returns a topic's records in the order of their timestamps.
 func (l ledger) recordsOf(topic string) []record {
 	l.mu.Lock()
@@ -125,6 +131,7 @@ type contents struct {
 	start, end   map[int32]int64
 	latest       map[keyInPartition]int64 // the offset of each key's last readable record
 	hasDoomedKey bool
+	doomed       int // the records and tombstones with that key, which readable leaves out
 }
 
 type keyInPartition struct {
@@ -168,6 +175,7 @@ func (s *site) read(topic string) contents {
 		for _, r := range committed {
 			if string(r.Key) == doomedKey {
 				c.hasDoomedKey = r.Value != nil
+				c.doomed++
 				continue
 			}
 			if first, twice := c.readable[string(r.Value)]; twice {

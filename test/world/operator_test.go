@@ -190,7 +190,18 @@ func (m *move) failOver(interrupt func()) {
 	if !m.plain {
 		require.NoError(s.t, json.Unmarshal([]byte(r.out), &m.report))
 	}
+	if slices.ContainsFunc(m.teams, m.hasLateWrites) {
+		s.source.hadLateClient = true
+	}
 	m.finish()
+}
+
+// hasLateWrites reports whether the home that a team is leaving has acknowledged a record since the move began.
+func (m *move) hasLateWrites(t *team) bool {
+	isLate := func(r record) bool { return r.known.After(m.began) }
+	return slices.ContainsFunc(t.home.knownTopics(t.prefix()), func(topic string) bool {
+		return slices.ContainsFunc(t.home.recordsOf(topic), isLate)
+	})
 }
 
 // loseAndFailOver crashes the source of a site, and fails over all teams.
@@ -200,6 +211,9 @@ func (w *world) loseAndFailOver(to *site) *move {
 	m.failOver(nil)
 	return m
 }
+
+// pendingStop matches the errors of a command that has timed out after it has requested the stop.
+var pendingStop = regexp.MustCompile(`the stop (may still take effect|continues on the cluster)`)
 
 // switchOver moves the teams without loss. It reports whether they have moved.
 func (m *move) switchOver(reverse bool) bool {
@@ -229,7 +243,7 @@ func (m *move) switchOver(reverse bool) bool {
 				r)
 		}
 	}
-	if r.out == "" {
+	if r.out == "" && !pendingStop.MatchString(r.err) {
 		for _, t := range m.teams {
 			t.restart(func() {})
 		}
@@ -243,7 +257,7 @@ func (m *move) switchOver(reverse bool) bool {
 	case m.producersRun && from.isLikeKafka() && strings.Contains(r.err, "written to the source too late"),
 		m.copiersRun && strings.Contains(r.err, "committed offsets on the source too late"):
 		m.planned, m.plain = false, true // its report counts what is lost, as if it were a stop
-	default: // the topics are writable, and the command asks to be repeated
+	default: // the topics are or may become writable, and the command asks to be repeated
 		for _, t := range m.teams {
 			t.kill()
 		}
@@ -592,7 +606,7 @@ func (s *site) followAdvice() {
 		case f.Kind == "acl-deleted" || f.Kind == protection.KindRewindShort,
 			f.Kind == protection.KindOldSourceWrites && s.source.hadLateClient:
 			// These events stay until they are waived. The use of an old source is expected only after checkLateClient,
-			// which writes or commits there on purpose.
+			// or if the applications were still writing during a failover.
 			s.mustRun("waive %s:%s", f.Kind, f.Event)
 		}
 	}

@@ -62,7 +62,7 @@ type site struct {
 	readers    map[string]*reader // by topic
 	deeds      []*deed            // in order; empty unless the world is audited
 
-	hadLateClient bool // see checkLateClient
+	hadLateClient bool // a client has written or committed here after a move had begun
 
 	ledger
 }

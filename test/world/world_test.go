@@ -33,6 +33,7 @@ type world struct {
 	purgedBelow  map[partitionID]int64
 	purges       []purge
 	deletedAt    map[string]time.Time // when a topic of each name was last deleted on any site
+	jumped       map[string]int64     // the offsets that the failovers of all sites have skipped, by topic
 	hasReaders   bool                 // each site has a [reader] for each team's input
 	audited      bool                 // the [operators] run the commands, and the audit is checked
 	waitsLong    bool                 // faults and waits can last for minutes
@@ -63,6 +64,7 @@ func newEmptyWorld(t *testing.T, seed uint64) *world {
 	w := &world{
 		t: t, rand: rand.New(rand.NewPCG(seed, 0)), began: time.Now(), dir: t.TempDir(), coverage: newCoverage(),
 		purgedBelow: map[partitionID]int64{}, deletedAt: map[string]time.Time{}, sawKnown: map[string]bool{},
+		jumped: map[string]int64{},
 	}
 	w.quiet.Store(&quiet{})
 	w.watchdog = time.AfterFunc(scenarioTimeout, func() {
