@@ -133,8 +133,9 @@ func (n *Node) startGuests(ctx context.Context) (err error) {
 			PointEnds: n.mirroring.Points.Ends, CompleteAt: n.mirroring.CompleteAt, Report: n.mirroring.Report,
 			Resync:   n.mirroring.Mirrors.Resync,
 			LogStart: n.mirroring.Partitions.TargetStart, CopiedEnds: n.mirroring.CopiedEnds,
-			OffsetsAt:  n.mirroring.OffsetsAt,
-			LastEpochs: n.mirroring.LastMirrorEpochs,
+			OffsetsAt:      n.mirroring.OffsetsAt,
+			OffsetsCurrent: n.mirroring.Mirrors.TopicOffsetsCurrent,
+			LastEpochs:     n.mirroring.LastMirrorEpochs,
 		}})
 	if err == nil {
 		n.onStop(n.feeds.Close)

@@ -153,6 +153,12 @@ func (ms *Manager) OffsetsCurrent(mirror string) bool {
 	return h != nil && h.offsets.IsCurrent()
 }
 
+// TopicOffsetsCurrent calls [groupsync.Sync.IsTopicCurrent] for the topic's mirror.
+func (ms *Manager) TopicOffsetsCurrent(t *metadata.Topic) bool {
+	h := ms.findHandle(t.Mirror)
+	return h != nil && h.offsets.IsTopicCurrent(t)
+}
+
 // Progress calls [groupsync.Sync.Progress] for a mirror.
 func (ms *Manager) Progress(mirror string) groupsync.Progress {
 	if h := ms.findHandle(mirror); h != nil {

@@ -277,15 +277,25 @@ func coordinatorOf(image *metadata.Image, mirror string) messages.NodeID {
 	return t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
 }
 
-// hasSyncedOffsets reports whether this node coordinates a mirror, and every group that has offsets on the source also
-// has offsets on this cluster.
-func (s *Service) hasSyncedOffsets(_ context.Context, mirror string) (bool, error) {
+// listSyncedTopics returns the sorted topics of a mirror whose group offsets have been copied from the source. It
+// returns none unless this node coordinates the mirror, and every group that has offsets on the source also has offsets
+// on this cluster.
+func (s *Service) listSyncedTopics(_ context.Context, mirror string) (synced []string, _ error) {
 	report := s.config.Mirrors.Report(mirror)
 	if report == nil {
-		return false, nil
+		return nil, nil
 	}
-	_, lacking := protection.Find(report.Findings, protection.KindFirstOffsets)
-	return report.OffsetsAge >= 0 && !lacking, nil
+	if _, lacking := protection.Find(report.Findings, protection.KindFirstOffsets); lacking {
+		return nil, nil
+	}
+	for _, t := range s.node.Store.Image().TopicsOfMirror(mirror) {
+		// The mirror's age is unknown for as long as one topic is behind, or was deleted on the source.
+		if report.OffsetsAge >= 0 || s.config.Mirrors.OffsetsCurrent(t) {
+			synced = append(synced, t.Name)
+		}
+	}
+	slices.Sort(synced)
+	return synced, nil
 }
 
 func (r *run) surveyGroups(ctx context.Context, a *feed.SurveyGroups) error {

@@ -28,7 +28,7 @@ const superviseInterval = 200 * time.Millisecond
 // a string take the mirror's name.
 const (
 	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
-	syncedCall    bus.Method[string, bool]                                = "target.synced"
+	syncedCall    bus.Method[string, []string]                            = "target.synced-topics"
 	syncsCall     bus.Method[string, feed.Syncs]                          = "target.syncs"
 	newsCall      bus.Method[string, news]                                = "target.news"
 	standbyCall   bus.Method[string, *protection.Standby]                 = "target.standby"
@@ -63,6 +63,8 @@ type Mirrors struct {
 	LastEpochs func(context.Context, *metadata.Topic) (messages.Epochs, error)
 	// OffsetsAt returns when a mirror that this node coordinates read the group offsets that are in effect, or zero.
 	OffsetsAt func(mirror string) time.Time
+	// OffsetsCurrent reports whether this node has copied a topic's group offsets since that topic caught up.
+	OffsetsCurrent func(*metadata.Topic) bool
 	// Report returns nil unless this node coordinates the mirror.
 	Report func(mirror string) *protection.Report
 	// Resync makes a mirror's coordinator check the source again soon.
@@ -92,7 +94,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 	s := &Service{config: c, node: c.Guests, wake: make(chan struct{}, 1)}
 	stop, err := s.node.Bus.Handle(
 		logsCall.Route(guest.AsLeader(s.node, s.describeLog)),
-		syncedCall.Route(s.hasSyncedOffsets),
+		syncedCall.Route(s.listSyncedTopics),
 		syncsCall.Route(s.describeSyncs),
 		settleCall.Route(guest.AsLeader(s.node, settle)),
 		sourceKindCall.Route(s.localSourceKind),

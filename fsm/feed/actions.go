@@ -210,13 +210,13 @@ type Unlock struct {
 }
 
 // ReadGroups reads this cluster's group offsets in Topics, which is sorted. If AskSynced is set, it first sets Synced
-// to whether the mirror has copied the source's offsets yet.
+// to the sorted topics whose offsets the mirror has copied from the source.
 type ReadGroups struct {
 	Topics    []string
 	AskSynced bool
 
 	Groups []targets.Group
-	Synced bool
+	Synced []string
 	Outcome
 }
 

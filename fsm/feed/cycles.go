@@ -178,13 +178,15 @@ func (p cyclePass) readGroups() {
 	g := &p.cycles
 	a := &ReadGroups{Topics: namesOf(p.topicsThat(p.cycle.includes))}
 	p.cycle.unsynced = map[string]bool{}
+	var firstCopies []string // each becomes complete only with its own group offsets
 	for t := range p.topicsThat(p.cycle.includes) {
 		p.cycle.unsynced[t.Name] = t.OffsetsPending
 		wasNeverComplete := p.originals.known[t.there.ID].CompleteAt == 0
 		if p.cycle.final == nil && wasNeverComplete {
-			a.AskSynced = true
+			firstCopies = append(firstCopies, t.Name)
 		}
 	}
+	a.AskSynced = len(firstCopies) > 0
 
 	shareGroups := p.View.ShareGroups
 	p.start(laneGroups, a, func(now time.Time) {
@@ -193,8 +195,8 @@ func (p cyclePass) readGroups() {
 			return
 		}
 
-		for name := range p.cycle.unsynced {
-			p.cycle.unsynced[name] = p.cycle.unsynced[name] || (a.AskSynced && !a.Synced)
+		for _, name := range firstCopies {
+			p.cycle.unsynced[name] = p.cycle.unsynced[name] || !contains(a.Synced, name)
 		}
 		p.cycle.groups = slices.DeleteFunc(a.Groups, func(g targets.Group) bool {
 			return (g.Share && !shareGroups) || g.Name == messages.OriginalsGroup

@@ -103,6 +103,21 @@ func TestTopicHasNoCompleteTimeDuringItsFirstCopy(t *testing.T) {
 	require.Zero(t, s.decision.Status.CycleAt)
 }
 
+func TestTopicWithoutItsGroupOffsetsKeepsNoOtherFromBeingComplete(t *testing.T) {
+	s := fed(t)
+	s.unsynced = map[string]bool{"late": true, input.Topic: true}
+	s.addTopic("late", 1)
+	s.addTopic("sums", 1)
+	s.run(20 * time.Second)
+	require.Zero(t, s.kafka.originals["late"].CompleteAt)
+	require.Positive(t, s.kafka.originals["sums"].CompleteAt)
+	topics := s.decision.Status.Topics
+	require.Equal(t, topics["sums"].CompleteAt, topics[input.Topic].CompleteAt, "it has been complete before")
+
+	s.unsynced = nil
+	s.await("the late topic", func() bool { return s.kafka.originals["late"].CompleteAt > 0 })
+}
+
 func TestHandoverWaitsForMinInSyncReplicas(t *testing.T) {
 	s := fed(t)
 	s.kafka.setFenced(2, true)

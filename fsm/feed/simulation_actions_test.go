@@ -45,7 +45,7 @@ func (s *simulation) execute(action Action) (err error) {
 			}
 		}
 	case *ReadGroups:
-		a.Synced = true
+		a.Synced = slices.DeleteFunc(slices.Clone(a.Topics), func(name string) bool { return s.unsynced[name] })
 		a.Groups = s.localGroups(a.Topics)
 	case *ReadSyncs:
 		a.Syncs = Syncs{OffsetsAt: s.sourceSeenAt().Add(-time.Second), WithoutPoint: s.withoutPoint}

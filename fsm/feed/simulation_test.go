@@ -102,10 +102,11 @@ type simulation struct {
 	// sourceLostAt is zero while the source is running.
 	sourceLostAt     time.Time
 	withoutPoint     []string
-	hasMembers       bool // the group on the target
-	groupIsPending   bool // it has offsets in an open transaction on the target
-	groupIsLoading   bool // its offsets cannot be read on the target
-	groupIsUnknown   bool // this cluster has no offsets of the group
+	unsynced         map[string]bool // the topics whose group offsets the mirror has not copied
+	hasMembers       bool            // the group on the target
+	groupIsPending   bool            // it has offsets in an open transaction on the target
+	groupIsLoading   bool            // its offsets cannot be read on the target
+	groupIsUnknown   bool            // this cluster has no offsets of the group
 	rejectsOriginals bool
 	rejectsConfigs   bool
 	accessErr        error          // of reading the target's ACLs

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"errors"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -92,6 +93,33 @@ func TestTargetFollowsTopicsThatComeAndGo(t *testing.T) {
 		require.NoError(t, err, topic)
 	}
 	w.awaitStatus("They no longer need Kagami")
+}
+
+// The group offsets of the deleted topic are never copied again, and it has not been retired.
+func TestDeletedTopicKeepsNoNewOneFromBeingProtected(t *testing.T) {
+	t.Parallel()
+	const kept, deleted, fresh = "mixed-kept", "mixed-deleted", "mixed-fresh"
+	fix := newClusterFixture(t, ClusterOptions{})
+	add := func(topic string) {
+		fix.createTopic(topic, 1, 1)
+		fix.produceToSource(topic, Records{Count: 5})
+	}
+	add(kept)
+	add(deleted)
+	fix.createMirror("m")
+	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "mixed-")
+	w.deleteOnSource(deleted)
+	w.awaitStatus("The source no longer has")
+	add(fresh)
+	testkit.Await(t, "the protection of the other topics", func() error {
+		status := w.kagami(1, "status")
+		for _, topic := range []string{kept, fresh} {
+			if !regexp.MustCompile(`(?m)^` + topic + ` .* protected$`).MatchString(status) {
+				return errors.New(status)
+			}
+		}
+		return nil
+	})
 }
 
 // The operator cleans up the source after a promotion of which Kagami learns only when it is back.

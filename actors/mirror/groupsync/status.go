@@ -49,11 +49,19 @@ func (o *Sync) TopicSyncedAt(t *metadata.Topic) (began time.Time, ok bool) {
 func (o *Sync) IsCurrent() bool {
 	f := o.freshness.Load()
 	return f != nil && !slices.ContainsFunc(o.host.Image().TopicsOfMirror(o.mirror), func(t *metadata.Topic) bool {
-		// A sync from before the latest start does not count, because local consumers and a truncation may have
-		// changed the offsets since.
-		last, ok := f.lastSync(t)
-		current := ok && last.current &&
-			(t.Start.OffsetsPending == 0 || t.Start.OffsetsPending == last.topic.Start.OffsetsPending)
-		return t.Desired == messages.DesiredActive && !current
+		return t.Desired == messages.DesiredActive && !f.isCurrent(t)
 	})
+}
+
+// IsTopicCurrent is like [Sync.IsCurrent] for one topic. It is false for one that the source no longer has.
+func (o *Sync) IsTopicCurrent(t *metadata.Topic) bool { return o.freshness.Load().isCurrent(t) }
+
+func (f *offsetFreshness) isCurrent(t *metadata.Topic) bool {
+	last, ok := f.lastSync(t)
+	if !ok || !last.current {
+		return false
+	}
+	// A sync from before the latest start does not count, because local consumers and a truncation may have changed the
+	// offsets since.
+	return t.Start.OffsetsPending == 0 || t.Start.OffsetsPending == last.topic.Start.OffsetsPending
 }
