@@ -116,6 +116,8 @@ type reconciliation struct {
 	// missing lists the wanted grants that the target lacks and that will not be created. revoked lists the grants that
 	// the source has revoked, but that stay on the target for the applications that have moved there.
 	missing, revoked []string
+	// differing lists the wanted quotas and group configs for which the target has a value of its own.
+	differing []string
 }
 
 // reconcile plans the change of one copy, and returns its next state.
@@ -133,6 +135,9 @@ func (c *reconciliation) reconcile(item messages.TargetCopy, state messages.Copy
 
 	switch {
 	case state == "" && exists: // the target's operator created it, not this mirror
+		if wanted && !isCurrent {
+			c.differing = append(c.differing, item.String())
+		}
 		return ""
 	case state == messages.CopyKept, c.moved.serves(item):
 		if isGrant && c.want.fed.serves(item) {
@@ -228,6 +233,7 @@ func (c *reconciliation) describe() {
 
 	if c.Adds {
 		add(false, plan.OwnGrantsText, "", c.OwnGrants())
+		add(false, plan.OwnSettingsText, "", c.differing)
 	}
 	if c.NoAuthorizer && len(c.Source.ACLs) > 0 {
 		c.plan.Findings = append(c.plan.Findings, protection.Finding{

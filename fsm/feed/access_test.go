@@ -164,6 +164,23 @@ func TestDenialsAreCreatedFirstAndDeletedLast(t *testing.T) {
 	require.Equal(t, want, a.Plan().Delete)
 }
 
+func TestQuotaThatTheTargetKeepsIsNamedUntilItIsDeletedThere(t *testing.T) {
+	a := accessTo("allow etl read topic orders")
+	a.Source.Settings[quotaOf("etl")] = messages.SettingValue{Limit: 1}
+	a.There.Settings[quotaOf("etl")] = messages.SettingValue{Limit: 1}
+	require.Empty(t, a.sync())
+
+	a.Source.Settings[quotaOf("etl")] = messages.SettingValue{Limit: 2}
+	findings := a.sync()
+	require.Len(t, findings, 1)
+	require.False(t, findings[0].Risk)
+	require.Regexp(t, "keeps its own values.*etl", findings[0].Text)
+
+	clear(a.There.Settings)
+	require.Empty(t, a.sync())
+	require.Equal(t, a.Source.Settings, a.There.Settings)
+}
+
 func TestOnlyCopiesAreChanged(t *testing.T) {
 	a := accessTo("allow both read topic orders", "allow etl read topic orders", "allow hr read topic orders")
 	a.OwnUsers, a.There.ACLs = []string{"hr"}, parseACLs("allow both read topic orders")

@@ -77,6 +77,10 @@ func (j *judge) groups() {
 	}
 }
 
+// OwnSettingsText precedes the quotas and group configs that are not copied, because the target has other values.
+const OwnSettingsText = "the target keeps its own values for these quotas and group configs; delete them there to " +
+	"have the source's copied"
+
 // OwnGrantsText precedes the ACLs in [Access].OwnGrants.
 const OwnGrantsText = "the target lets users read or write adopted topics who may not on the source; " +
 	"delete these ACLs there unless they are needed"
@@ -133,9 +137,10 @@ func (j *judge) access() {
 	}
 
 	for _, f := range a.Findings {
+		isListed := f.GenericText == OwnGrantsText || (len(a.Withheld) > 0 && f.GenericText != OwnSettingsText)
 		if f.Risk {
 			j.addf(KindAccessMissing, "%s", f.Text)
-		} else if len(a.Withheld) == 0 && f.GenericText != OwnGrantsText {
+		} else if !isListed {
 			j.addf(KindAccessDiffers, "%s", f.Text)
 		}
 	}

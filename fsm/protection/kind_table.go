@@ -567,8 +567,8 @@ var kindTable = []kindInfo{
 		kind: KindTargetAccess, check: CheckACLs, severity: riskOrNote, waivable: true, traits: ofTarget,
 		meaning: "ACLs, quotas or group configs cannot be copied to the target, a copied grant was deleted there, or " +
 			"an application needs a grant that is [withheld](target.md#share-c-with-other-users). The notes of this " +
-			"kind name whatever else is withheld, grants that only the target has, and a target that has no " +
-			"authorizer.",
+			"kind name whatever else is withheld, grants that only the target has, quotas and group configs for " +
+			"which it keeps its own values, and a target that has no authorizer.",
 	},
 
 	{
