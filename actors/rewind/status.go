@@ -121,6 +121,9 @@ func (s *session) describeWindow(
 	return findings, reachesTo
 }
 
+// rewindCost follows the advice to rewind. That names no topics, because an application's topics must return together.
+const rewindCost = " as of that time, but also removes the later records of all topics, or of those in --topics"
+
 // describeCompactions returns a note for the newly compacted topics that the window covers, and one for the rest. They
 // are no risks, because nothing tells how much the source has removed.
 func (s *session) describeCompactions(image *metadata.Image, mi *metadata.Mirror) []protection.Finding {
@@ -141,7 +144,7 @@ func (s *session) describeCompactions(image *metadata.Image, mi *metadata.Mirror
 			rest.Topics = append(rest.Topics, name)
 		}
 	}
-	covered.Text += "kagami failover --at " + format(point) + " gets them back"
+	covered.Text += "kagami failover --at " + format(point) + " gets them back" + rewindCost
 	rest.Text += "correct cleanup.policy, and see kagami quarantine list"
 	isEmpty := func(f protection.Finding) bool { return len(f.Topics) == 0 }
 	return slices.DeleteFunc([]protection.Finding{covered, rest}, isEmpty)
@@ -258,7 +261,7 @@ func (s *session) describeRemovals(mi *metadata.Mirror) (findings []protection.F
 		case k.covered:
 			f.RewindTo = time.UnixMilli(point).UTC()
 			f.Text += fmt.Sprintf("the rewind window keeps them until %s, and kagami failover --at %s gets them back",
-				format(point+mi.Window().Milliseconds()), format(point))
+				format(point+mi.Window().Milliseconds()), format(point)) + rewindCost
 		case !config.MirrorValues(mi.Configs).Bool(config.MirrorLogStartFollow):
 			f.Text += "this cluster keeps those that it had copied, but a target begins again after the gap; " +
 				"kagami failover --to kagami would have them"
