@@ -91,8 +91,8 @@ func (j *judge) suitability(t *Topic) {
 	case t.Unconfirmed:
 		refuse(KindUnconfirmed, "that needs a plan that an operator has confirmed; run kagami target add")
 	case len(t.There) > int(t.Partitions) && !t.Replace:
-		refuse(KindMorePartitions, "it has %d partitions on the target and %d on %s; add the missing ones on %[3]s, "+
-			"or %s", len(t.There), t.Partitions, j.origin(), replaceAdvice(t.Name))
+		refuse(KindMorePartitions, "it has %d partitions on the target and %d on %s; add the missing ones on %[3]s "+
+			"with kafka-topics.sh --alter, or %s", len(t.There), t.Partitions, j.origin(), replaceAdvice(t.Name))
 	case t.Tiered && !t.Replace:
 		refuse(KindTiered, "it uses tiered storage on the target, whose remote segments cannot be truncated; %s",
 			replaceAdvice(t.Name))
