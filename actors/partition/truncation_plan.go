@@ -173,10 +173,11 @@ func scanTail(replica Replica, offset int64, lastMirrorEpoch int32) (logTail, er
 	end := log.End()
 	for at := max(offset, log.LogStart()); at < end; {
 		next, err := visitHeaders(log, at, end, scanChunkBytes, func(h batch.Header, control []byte) error {
-			tail.records += int64(h.Records)
+			records := min(int64(h.Records), h.LastOffset()+1-log.LogStart()) // a purge can end within a batch
+			tail.records += records
 			tail.bytes += int64(h.Size())
 			if !h.IsControl() {
-				tail.dataRecords += int64(h.Records)
+				tail.dataRecords += records
 				return nil
 			}
 			switch c, err := batch.ParseControl(control); {

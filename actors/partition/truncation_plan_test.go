@@ -151,3 +151,10 @@ func TestFailbackAfterARewindCopiesAgainOnlyForDeletedRecords(t *testing.T) {
 		})
 	}
 }
+
+func TestTailLeavesOutThePurgedRecordsOfItsFirstBatch(t *testing.T) {
+	log := fillLog(t, diskLog(t), 4, [3]int64{0, 9, 3}, [3]int64{10, 19, 3})
+	tail, err := scanTail(logReplica{log: log}, 0, 3)
+	require.NoError(t, err)
+	require.EqualValues(t, 16, tail.dataRecords)
+}
