@@ -30,6 +30,9 @@ func (p Progress) PlanJump(from int64, now time.Time) OffsetJump {
 	if p.SeenAt != 0 {
 		unseen = 2 * float64(p.PeakRate) * now.Sub(time.UnixMilli(p.SeenAt)).Minutes()
 	}
+	if p.StoppedAt != 0 { // the source may have continued from what clients have written here since
+		p.End = from
+	}
 	to := max(p.SourceOffset, p.End, p.CopiedEnd, p.Replacement.HeldEnd) +
 		int64(min(max(unseen, jumpMarginMin), jumpMax))
 	return OffsetJump{From: from, To: from + min(max(jumpMin, to-from), jumpMax)}

@@ -28,14 +28,13 @@ func (w worker) currentStop() messages.TopicStop {
 	return messages.TopicStop{}
 }
 
-// wantsJump reports whether the stop gives the partition an offset jump. It does not if it has only interrupted
-// a start, because the log then continues as the previous stop and the clients have left it. Any stop makes one if new
-// records would otherwise get the offsets of a replaced log.
+// wantsJump reports whether the stop gives the partition an offset jump. A failover does so even if it has only
+// interrupted a start, because the clients may have moved to the source since the previous stop. Any stop makes one if
+// new records would otherwise get the offsets of a replaced log.
 func (w worker) wantsJump() bool {
 	p := w.lag.Snapshot().Progress
-	isRequested := w.currentStop().OffsetJump && p.StoppedAt == 0
 	wouldReuseOffsets := w.replica.State().ModeOffset < p.Replacement.HeldEnd
-	return isRequested || wouldReuseOffsets
+	return w.currentStop().OffsetJump || wouldReuseOffsets
 }
 
 // keepsProducers reports whether the source's producers can continue without MIRROR_PID_RESET, on which some consumers
@@ -83,16 +82,18 @@ func (w worker) appendJumpAndReset(ctx context.Context) error {
 			return err
 		}
 	}
-	w.lag.Update(now, func(p *messages.Progress) { p.Jump = jump })
+	w.lag.Update(now, func(p *messages.Progress) {
+		p.Jump = jump
+		if p.StoppedAt != 0 && p.LocalWritesFrom == jump.From { // no client has written here since the previous stop
+			p.LocalWritesFrom = jump.To
+		}
+	})
 	return nil
 }
 
 // PlanJump estimates the offset jump of a failover at the given time.
 func (h *Handle) PlanJump(now time.Time) messages.OffsetJump {
 	p := h.lag.Snapshot().Progress
-	if p.StoppedAt != 0 {
-		return p.Jump
-	}
 	p.End = h.Health(now).stopEnd
 	return p.PlanJump(p.End, now)
 }

@@ -86,6 +86,54 @@ func TestRepeatedStopMakesOneOffsetJump(t *testing.T) {
 	}
 }
 
+// The source is lost before the logs have been compared. Applications may have read further there.
+func TestFailoverThatInterruptsAStartMakesAnOffsetJump(t *testing.T) {
+	const firstEnd = 10_001
+	failover := messages.TopicStop{Failover: true, OffsetJump: true}
+	for name, tc := range map[string]struct {
+		afterReturn             bool
+		written, wantWritesFrom int64
+	}{
+		"after a return":  {afterReturn: true, written: 3, wantWritesFrom: 20_009},
+		"local records":   {written: 3, wantWritesFrom: firstEnd},
+		"no local record": {wantWritesFrom: 20_001},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := mirrorBatches(t, batch.Single(1, nil, nil))
+			lag := n.awaitFetching().Lag
+			n.stopWith(failover)
+			for range tc.written {
+				_, err := n.replica().AppendInternal(t.Context(), batch.Single(1, nil, nil))
+				require.NoError(t, err)
+			}
+			want := messages.OffsetJump{From: firstEnd + tc.written, To: firstEnd + tc.written + 10_000}
+
+			n.source.set(func(s *fakeSource) { s.hang = true })
+			start := metadata.TopicStart{AfterReturn: tc.afterReturn}
+			n.applyRecords(metadata.TopicStartRecord(n.image.Topic("t").ID, start))
+			n.setDesired(messages.DesiredActive)
+			n.awaitState(messages.StateLogTruncation)
+			if tc.afterReturn { // a round has seen the source's end
+				lag.Update(time.Now(), func(p *messages.Progress) {
+					p.SourceOffset = want.From + 5
+					p.SeenAt = time.Now().UnixMilli()
+				})
+				want.To += 5
+			}
+			require.Equal(t, want, n.partitions.Get(tp0).PlanJump(time.Now()))
+
+			n.stopWith(failover)
+			progress := n.status().Progress
+			require.Equal(t, want, progress.Jump)
+			require.Equal(t, want.To, n.replica().Log().End())
+			require.Equal(t, tc.wantWritesFrom, progress.LocalWritesFrom)
+			if tc.afterReturn {
+				require.EqualValues(t, 5, progress.Lag())
+			}
+		})
+	}
+}
+
 func TestFailoverMovesTheGroupsBehindTheLastDataRecord(t *testing.T) {
 	record := batch.Single(1, nil, nil)
 	transactional := producedBatch(batch.AttrTransactional)

@@ -54,6 +54,11 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		return failureInput(work, "seal", err)
 	}
 
+	if w.topicStart().AfterReturn && w.lag.Snapshot().Progress.StoppedAt != 0 {
+		// The stop has interrupted the start. The source has got the records since the previous stop from this log, so
+		// they are no lag.
+		w.lag.Update(w.manager.config.Clock.Now(), (*messages.Progress).ClearStop)
+	}
 	w.reconcileProgress(sealed)
 	if sealed, err = w.restoreReplaced(ctx, sealed); err != nil {
 		return failureInput(work, "restore the log from the quarantine", err)
