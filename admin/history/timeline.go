@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -44,6 +45,8 @@ type timeline struct {
 	byCommand map[commandKey]*folding
 	// byRequest keeps a request for the partitions that carry it out only after the next one has arrived.
 	byRequest map[topicRequest]*folding
+	// additions has the latest incident that has added partitions to each topic since its stop.
+	additions map[string]addition
 	// byGuest has the latest incident that has given work to the target or the return, by the kind of their events.
 	byGuest  map[Kind]*folding
 	goals    goals
@@ -53,6 +56,12 @@ type timeline struct {
 type topicRequest struct {
 	topic   string
 	desired messages.Desired
+}
+
+// addition has the partitions of a stopped topic from the number first on. They pass through the states of a stop.
+type addition struct {
+	incident *folding
+	first    int32
 }
 
 // membership is the latest incident of a partition.
@@ -66,7 +75,8 @@ func newTimeline(each func(Event, string)) *timeline {
 		each: each, byName: map[string]*folding{}, byTopic: map[string]*folding{},
 		partitions: map[messages.TopicPartition]membership{}, byCommand: map[commandKey]*folding{},
 		byRequest: map[topicRequest]*folding{}, byGuest: map[Kind]*folding{}, removals: newRemovals(),
-		goals: goals{open: map[goal]*folding{}, states: map[messages.TopicPartition]string{}},
+		additions: map[string]addition{},
+		goals:     goals{open: map[goal]*folding{}, states: map[messages.TopicPartition]string{}},
 	}
 }
 
@@ -195,8 +205,12 @@ func (t *timeline) noteRequest(f *folding, e Event) {
 	if desired != 0 {
 		f.desired = desired
 		t.request = f
+		delete(t.additions, e.Topic)
 	} else if e.Kind == messages.AuditPartitionsAdded {
 		desired = messages.DesiredActive
+		if was := e.change.Was; was != nil && was.Desired == messages.DesiredStopped {
+			t.additions[e.Topic] = addition{f, cmp.Or(t.additions[e.Topic].first, was.Partitions)}
+		}
 	}
 	if desired != 0 {
 		t.byTopic[e.Topic] = f
@@ -248,6 +262,7 @@ func (t *timeline) addPartitionEvent(e Event) {
 	aftereffect := false
 	hasNewLeader := e.Kind == messages.AuditLeader && e.From != ""
 	deletion := t.removals.latest[topicCause{e.Topic, byDeletion}]
+	added, hasGrown := t.additions[e.Topic]
 	switch kind, f := requestBehind(e), t.byTopic[e.Topic]; {
 	case e.Command != nil:
 		m = membership{incident: t.commandFor(e)}
@@ -256,6 +271,8 @@ func (t *timeline) addPartitionEvent(e Event) {
 			t.put(m.incident, e, false) // the rest belongs to the stop that it retries
 			return
 		}
+	case kind == messages.AuditStop && hasGrown && e.Partition >= added.first:
+		m = membership{incident: added.incident}
 	case kind != "":
 		f = t.byRequest[topicRequest{e.Topic, desiredBy[kind]}]
 		if f == nil { // the request has expired, or an earlier build has not kept it

@@ -128,6 +128,19 @@ resume by User:ops (1 topic, 1 partition)
     t-0: MIRRORING
 leader change (1 topic, 1 partition)
     t-0: leader node 2 -> node 1`},
+		{"a partition that is added later is not part of the stop", func(s *script) {
+			s.request(messages.AuditStop, "t", ops).change.Partitions = 1
+			s.stop("t", 0, 0, 0)
+			s.millis += 600_000
+			stopped := &messages.Membership{Desired: messages.DesiredStopped, Partitions: 1}
+			s.request(messages.AuditPartitionsAdded, "t", ops).change.Was = stopped
+			s.stop("t", 1, 0, 0)
+		}, `
+stop by User:ops (1 topic, 1 partition, 0.1s)
+    t-0: STOPPED
+    lost: 0 records known to be missing, and any that the source accepted after 1970-01-01T00:01:20Z (20.1s before the stop)
+partitions by User:ops (1 topic, 1 partition, 0.1s)
+    t-1: STOPPED`},
 		{"a deleted topic takes its epochs with it", func(s *script) {
 			s.request(messages.AuditTopicDeleted, "t", ops)
 			s.add(KindLastEpochDeleted, LogStates, "t", 0, node)
