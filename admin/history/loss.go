@@ -19,8 +19,8 @@ type Loss struct {
 	// unreadable.
 	Records    int64 `json:"records"`
 	RolledBack int64 `json:"rolledBack,omitempty"`
-	// Unbounded counts the partitions that were damaged or never known to be complete. The others have everything
-	// that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
+	// Unbounded counts the partitions that were promoted, damaged or never known to be complete. The others have
+	// everything that the source committed before CompleteAt, apart from Records. WindowMillis is the longest time from
 	// a partition's last complete state to its stop.
 	Unbounded    int   `json:"unboundedPartitions"`
 	CompleteAt   int64 `json:"completeAtMs"`
@@ -80,7 +80,8 @@ func (l Loss) Describe(partitions int) []string {
 		out = append(out, fmt.Sprintf("unknown, because %d of %s did not report a completed stop; %s",
 			partitions-l.Partitions, plural.Count(partitions, "partition"), known))
 	case l.Unbounded > 0:
-		out = append(out, fmt.Sprintf("unknown, because the copy of %s was damaged or never known to be complete; %s",
+		out = append(out, fmt.Sprintf(
+			"unknown, because the copy of %s was promoted, damaged or never known to be complete; %s",
 			plural.Count(l.Unbounded, "partition"), known))
 	default:
 		out = append(out,

@@ -84,12 +84,14 @@ type removals struct {
 	latest map[topicCause]*folding
 	byID   map[string]*folding
 	saving map[string]*folding // the incident that is adopting or replacing each topic
+	// ephemeral has the topics that the mirror is about to delete by itself. No replica counts their records.
+	ephemeral map[string]bool
 }
 
 func newRemovals() removals {
 	return removals{
 		ledger: cost.NewLedger(), latest: map[topicCause]*folding{}, byID: map[string]*folding{},
-		saving: map[string]*folding{},
+		saving: map[string]*folding{}, ephemeral: map[string]bool{},
 	}
 }
 
@@ -165,6 +167,7 @@ func (r removals) add(f *folding, e Event) {
 		}
 	case e.Kind == messages.AuditQuarantined:
 		r.latest[topicCause{e.Topic, byQuarantine}] = f
+		r.ephemeral[e.Topic] = !e.By.IsUser()
 	case e.Kind == messages.AuditTopicDeleted:
 		r.deleteTopic(f, e)
 	}
@@ -173,11 +176,12 @@ func (r removals) add(f *folding, e Event) {
 func (r removals) deleteTopic(f *folding, e Event) {
 	r.latest[topicCause{e.Topic, byDeletion}] = f
 	r.ledger.Forget(e.Topic)
-	if was := e.change.Was; was != nil {
+	if was := e.change.Was; was != nil && !r.ephemeral[e.Topic] {
 		// A retired topic is deleted later if it has to leave the target first.
 		retirement := cmp.Or(r.latest[topicCause{e.Topic, byQuarantine}], f)
 		r.ledger.AwaitCounts(e.Topic, was.Partitions, &f.account, &retirement.account)
 	}
+	delete(r.ephemeral, e.Topic)
 }
 
 func (r removals) start(f *folding, topic string, action messages.AuditAction) {

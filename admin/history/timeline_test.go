@@ -94,7 +94,7 @@ stop by User:ops (1 topic, 2 partitions, 0.1s)
 		}, `
 stop by an unknown user (1 topic, 1 partition, 0.1s)
     t-0: STOPPED
-    lost: unknown, because the copy of 1 partition was damaged or never known to be complete; known to be missing: 5 records`},
+    lost: unknown, because the copy of 1 partition was promoted, damaged or never known to be complete; known to be missing: 5 records`},
 		{"a later failure is not blamed on the last request", func(s *script) {
 			s.request(messages.AuditResume, "t", ops)
 			s.add(messages.AuditLeader, LogMetadata, "t", 0, node)

@@ -69,6 +69,6 @@ func TestDamageIsReportedThroughRestartOutageAndFailover(t *testing.T) {
 				b.kagami(exitOK, "", "failover --yes", "Also lost: topic t: its log is damaged"))
 		}
 		b.awaitEverywhere(protection.FailedOver, reason)
-		b.kagami(exitOK, "", "audit --mirror m", "was damaged")
+		b.kagami(exitOK, "", "audit --mirror m", "damaged or never known to be complete")
 	})
 }
