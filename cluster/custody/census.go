@@ -79,7 +79,8 @@ func replicasOf(image *metadata.Image, key messages.PartitionKey) []messages.Nod
 	return nil
 }
 
-// ofMirror returns the entries of a mirror's topics, and of the removed topics that its patterns select.
+// ofMirror returns the entries of a mirror's topics, and of the removed topics that its patterns select, or did
+// before a stop.
 func (c census) ofMirror(image *metadata.Image, mirror string) (entries []entry) {
 	var removed []entry
 	for _, e := range c.entries {
@@ -90,7 +91,7 @@ func (c census) ofMirror(image *metadata.Image, mirror string) (entries []entry)
 		}
 	}
 	if m := image.Mirror(mirror); m != nil && len(removed) > 0 {
-		selector, _ := m.Patterns().Compile() // the controller has validated them
+		selector, _ := m.Patterns().Declared().Compile() // the controller has validated them
 		entries = append(entries, slices.DeleteFunc(removed, func(e entry) bool {
 			return !selector.Discovers(e.Topic)
 		})...)

@@ -310,3 +310,34 @@ func TestFailbackIsAtRiskWhileAGroupNeedsWhatWasPurgedHere(t *testing.T) {
 		}
 	})
 }
+
+func TestAuditHasNoDoubtAboutAnEphemeralTopic(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{})
+		w.protect("mirror.topics.ephemeral=" + red.input())
+		w.wait(3 * time.Second)
+		w.a.deleteTopic(red.input())
+		w.wait(settleTime)
+		audit := w.b.mustRun("audit").out
+		require.Contains(w.t, audit, "topic deleted")
+		require.NotContains(w.t, audit, "not exact")
+	})
+}
+
+func TestOnlyCopyOfARemovedTopicIsStillNamedAfterAFailover(t *testing.T) {
+	script(t, func(w *world) {
+		red := w.addTeam("red", workload{})
+		const topic = "red-gone"
+		red.createTopic(topic)
+		w.a.write(topic, "v", 1)
+		w.protect()
+		w.wait(3 * time.Second)
+		w.a.deleteTopic(topic)
+		w.wait(5 * time.Second)
+		w.b.mustRun("retire --yes --quarantine --topics %s", topic)
+		w.b.mustRun("failover --yes")
+		w.wait(2 * time.Second)
+		note, _ := protection.Find(w.b.status(".*").Findings, protection.KindQuarantined)
+		require.Equal(w.t, []string{topic}, note.Topics)
+	})
+}
