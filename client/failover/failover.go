@@ -206,7 +206,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	away, _ := op.findMovedAway(ctx, op.selected)
 	after = op.leaveAlone(after, slices.Collect(maps.Keys(away))...)
 	promoted := op.findPromoted(after)
-	own := without(after, promoted)
+	own := op.withoutEarlierStops(without(after, promoted))
 	report := op.reviewACLs(ctx, newReport(own, results))
 	report.Promoted = promoted
 	report.Repeated = op.isRepeated(m)
@@ -284,7 +284,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 		return nil, m, err
 	}
 	promoted := op.findPromoted(m)
-	report := op.reviewACLs(ctx, newPreview(without(m, promoted), o.Latest))
+	report := op.reviewACLs(ctx, newPreview(op.withoutEarlierStops(without(m, promoted)), o.Latest))
 	report.addRewind(rewind)
 	report.Promoted = promoted
 	report.Repeated = op.isRepeated(m)

@@ -101,6 +101,26 @@ func (op *operation) reclaim(ctx context.Context) error {
 	return err
 }
 
+// withoutEarlierStops returns m without the losses and offset jumps of the topics that the operation may reclaim. Those
+// are from before the topics moved to a cluster whose writes this one has not seen.
+func (op *operation) withoutEarlierStops(m client.MirrorStatus) client.MirrorStatus {
+	if !op.ToKagami || !op.AcceptDataLoss {
+		return m
+	}
+	mayHaveMoved := map[string]bool{}
+	for _, topic := range stoppedTopics(op.selected) {
+		mayHaveMoved[topic] = op.selected.Cycle[topic].State != cycle.Moving
+	}
+	m.Details = slices.Clone(m.Details)
+	for i, p := range m.Details {
+		if mayHaveMoved[p.Topic] {
+			m.Details[i].Stop = &messages.StopRecord{Lag: -1, LagAgeMillis: -1}
+			m.Details[i].Jump = messages.OffsetJump{}
+		}
+	}
+	return m
+}
+
 const reclaimAdvice = "Only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic " +
 	"writable here, without any record that the target has accepted"
 
