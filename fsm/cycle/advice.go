@@ -111,6 +111,9 @@ var (
 		Switchover, ClientsPaused, "To reverse the mirror, stop the remaining applications and move them too",
 	}
 	restore = Step{ToKagami, Mistake, "If that was a mistake, restore it: fail it over, and follow the status"}
+	keep    = Step{
+		Retire, NotNeeded, "If the deletion was intended, make the copies writable, or add --quarantine to remove them",
+	}
 )
 
 // advice is in order of priority: doubt about the writable cluster, a disaster, the running moves, and the way home.
@@ -126,7 +129,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(Mirrored, Fed, Adopting).with(Recreated), Due, replace, retire},
 	{from().with(Recreated | Retired), Due, replace, retire},
 	{from(OnKagami).with(Recreated | Planned).without(Reversed), Due, replace, retire},
-	{from(Mirrored, Fed, Adopting).with(Deleted), Due, restore, retire},
+	{from(Mirrored, Fed, Adopting).with(Deleted), Due, restore, keep},
 	{
 		from(Fed).with(Conflict), Due,
 		Step{Replace, Intended, "Unless applications use the target's topic of that name, replace it"}, none,
@@ -187,7 +190,12 @@ var urgentAdvice = []Advice{
 	{from(Promoted).without(SomeBehind), Urgent, reverse, none},
 	{
 		from(Promoted).with(HasTarget), Urgent,
-		Step{Remove, ClientsMoved, "If the applications run on the target, stop feeding it"}, none,
+		Step{
+			Remove, ClientsMoved,
+			"If the applications run on the target, first fail over any topics that the promotion has left locked, " +
+				"and then stop feeding it",
+		},
+		none,
 	},
 	{
 		from(Moving).with(Incomplete), Urgent,

@@ -344,10 +344,9 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}))
 	})
 
-	t.Run("promotion of one feed during a first copy", func(t *testing.T) {
-		const topic, late = "halfway", "halfway-late"
-		w := fromKafka(t, topic)
-		other := fromKafka(t, "neighbor")
+	// promoteHalfway loses Kagami and promotes the target, while the new topic late is in its first copy.
+	promoteHalfway := func(t *testing.T, w *fedTarget, topic, late string) {
+		t.Helper()
 		w.kagami(0, "target", "add", "--throttle", "1")
 		for i := range 3 { // the throttle lets the first read pass
 			w.produceToSource(topic, Records{Count: 100, From: 200 + 100*i})
@@ -365,6 +364,25 @@ func TestTargetFaults(t *testing.T) {
 		require.NoError(t, err)
 		_, err = w.write(late)
 		require.ErrorIs(t, err, kerr.MessageTooLarge)
+	}
+
+	t.Run("Kagami completes what a promotion has left locked", func(t *testing.T) {
+		const topic, late = "unfinished", "unfinished-late"
+		w := fromKafka(t, topic)
+		promoteHalfway(t, w, topic, late)
+		require.NoError(t, w.node.Start(w.ctx))
+		w.awaitStatus("first fail over any topics that the promotion has left locked")
+		w.kagami(0, "failover", "--yes", "--topics", late)
+		_, err := w.write(late)
+		require.NoError(t, err)
+		w.kagami(0, "target", "remove", "--yes")
+	})
+
+	t.Run("promotion of one feed during a first copy", func(t *testing.T) {
+		const topic, late = "halfway", "halfway-late"
+		w := fromKafka(t, topic)
+		other := fromKafka(t, "neighbor")
+		promoteHalfway(t, w, topic, late)
 		require.Contains(t, w.promote(0, "--accept-data-loss"), late)
 		other.produceToSource("neighbor", Records{Count: 10, From: 200})
 		other.awaitFed(c.IDs(), "neighbor")

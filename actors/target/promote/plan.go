@@ -244,7 +244,7 @@ func (p *promotion) lockedError() error {
 			messages.ListAtMost(p.result.Locked, shown))
 	}
 	return fmt.Errorf("the first copy of these topics has not finished, so they may lack any records and group "+
-		"offsets: %s. Start Kagami if that is possible, or repeat the command with --accept-data-loss to unlock them "+
-		"as they are",
+		"offsets: %s. If Kagami can be started, complete them with kagami failover --topics. Otherwise repeat the "+
+		"command with --accept-data-loss to unlock them as they are",
 		messages.ListAtMost(p.result.Locked, shown))
 }
