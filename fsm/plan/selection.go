@@ -52,7 +52,7 @@ func (j *judge) selection() {
 		"other topics under their names on the target; list all topics to return in --topics, "+
 		"and name these in --replace too if you include them")
 	j.addTopics(KindLeftOut, s.Absent, "the target keeps these topics, which this cluster has deleted or never "+
-		"copied; delete them there if applications must not find them")
+		"copied; it may have their only copy, so delete them there only if applications must not find them")
 	j.addTopics(unselected, s.Unselected,
 		"these topics belong to no mirror and stay on this cluster unless --topics selects them")
 	j.addTopics(KindLeftOut, s.Staying, "these topics of the mirror stay on this cluster unless --topics selects them")
