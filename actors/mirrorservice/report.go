@@ -225,7 +225,7 @@ func addPendingOffsets(r *protection.Report, topics []*metadata.Topic) {
 func addPendingConfigs(r *protection.Report, topics []*metadata.Topic) {
 	f := protection.Finding{
 		Kind: protection.KindConfigsPending,
-		Text: "the configs were never copied, so retention and compaction are suspended; " +
+		Text: "the configs were not copied after the last start, so retention and compaction are suspended; " +
 			"to set them, see docs/how-to/failover.md#if-configs-were-never-copied",
 	}
 	for _, t := range topics {

@@ -303,7 +303,7 @@ func TestFailoverNamesTopicsWhoseConfigsWereNeverCopied(t *testing.T) {
 		require.NoError(t, b.mirrors.CreateClusterMirror(t.Context(), "m", configs))
 		testkit.Eventually(t, func() bool { return b.node.Store.Image().Topic("t") != nil }, "the copy exists")
 
-		const pending = "topic t: the configs were never copied"
+		const pending = "topic t: the configs were not copied after the last start"
 		b.kagami(exitOK, "", "failover --yes", "Warning: "+pending)
 		b.kagami(exitFailed, "", "status", pending)
 		_, err := kadm.NewClient(b.cl).AlterTopicConfigs(t.Context(),
