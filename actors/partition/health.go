@@ -182,6 +182,9 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		p.End = end
 		h.Stale = age(p.SeenAt) > fetch.StaleAfter
 	}
+	if p.StoppedAt != 0 && p.Replacement.Since != 0 { // a return has given the source this log's records since the stop
+		p.End = end
+	}
 	if p.SeenAt != 0 {
 		h.SeenOffset = p.SourceOffset
 		h.SeenLag = p.Lag()

@@ -119,6 +119,7 @@ func TestFailoverThatInterruptsAStartMakesAnOffsetJump(t *testing.T) {
 					p.SeenAt = time.Now().UnixMilli()
 				})
 				want.To += 5
+				require.EqualValues(t, 5, n.partitions.Get(tp0).Health(time.Now()).SeenLag)
 			}
 			require.Equal(t, want, n.partitions.Get(tp0).PlanJump(time.Now()))
 
