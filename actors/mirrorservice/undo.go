@@ -28,14 +28,15 @@ func (n *Node) PlanUndo(
 		return none, err
 	}
 	names := slices.Collect(maps.Keys(request.Topics))
-	responses, _ := runOnLeaders(ctx, n, planStart, n.config.Store.Image(), names, request)
+	image := n.config.Store.Image()
+	responses, _ := runOnLeaders(ctx, n, planStart, image, names, request)
 	for _, row := range slices.Concat(responses...) {
 		tp := messages.TopicPartition{Topic: row.Topic, Partition: row.Partition}
 		switch {
 		case row.Unknown:
 			return none, fmt.Errorf("%s cannot be compared with the source: %s", tp, row.Reason)
 		case row.Refused && row.TruncateTo < unchecked[tp].End:
-			return none, fmt.Errorf("%s: %s; to keep them, continue with kagami reverse", tp, row.Reason)
+			return none, refuseUndo(image.Topic(tp.Topic), row)
 		case row.Refused: // the rollback has appended records again, which the source has at their earlier offsets
 			start.Force = true
 		}
@@ -46,6 +47,19 @@ func (n *Node) PlanUndo(
 		return none, fmt.Errorf("the leader of %s does not respond; repeat the command", tp)
 	}
 	return start, nil
+}
+
+// refuseUndo explains that the source's log lacks records from before the stop, or seems to. t may be nil.
+func refuseUndo(t *metadata.Topic, row messages.PlannedStart) error {
+	reason := row.Reason
+	if t != nil && t.Start.AfterReturn {
+		reason = fmt.Sprintf("the source lacks the records from offset %d, or has them with other leader "+
+			"epochs because "+
+			"they had not been mirrored again since their return", row.TruncateTo)
+	}
+	return fmt.Errorf("%s-%d: %s. If the applications run on the source, kagami mirror start --force quarantines "+
+		"these records and mirrors the source again. Otherwise keep them, and continue with kagami reverse",
+		row.Topic, row.Partition, reason)
 }
 
 // prepareUndo runs the checks of [Node.PlanUndo] that read no logs.

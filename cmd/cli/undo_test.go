@@ -49,7 +49,7 @@ func TestUndoKeepsRecordsThatTheSourceLacks(t *testing.T) {
 		b.kagami(exitOK, "", "failover --yes")
 		a.losePartition()
 		b.requireIdleOldSource()
-		b.kagami(exitFailed, "", "failover --undo --yes", "the source lacks 3 records")
+		b.kagami(exitFailed, "", "failover --undo --yes", "the source lacks 3 records", "mirror start")
 		b.produce(1)
 		b.interruptUndo()
 		b.kagami(exitFailed, "", "failover --undo --yes", "have taken writes since the move")
