@@ -508,7 +508,7 @@ func (t *team) undoFailover() {
 }
 
 var (
-	refusedTopic = regexp.MustCompile(`(?m)^(\S+): invalid request`)
+	refusedTopic = regexp.MustCompile(`(?m)^(\S+): invalid request.*`)
 	loopingTopic = regexp.MustCompile(`(?m)^(\S+): invalid request: mirror loop: .* stop it there first`)
 )
 
@@ -542,6 +542,9 @@ func (t *team) follow(s *site, mayNeedForce bool) {
 	}
 	if !r.ok() {
 		for _, refused := range refusedTopic.FindAllStringSubmatch(r.err, -1) {
+			if strings.Contains(refused[0], "topics of the same failover") {
+				continue // another topic is the cause, and is judged itself
+			}
 			if topic := refused[1]; !mayNeedForce && !t.emptyAtMove[topic] {
 				t.violate(violation{rule: ruleCommand, site: s, team: t, topic: topic},
 					"the failback of %s needs --force: %s", topic, r)
