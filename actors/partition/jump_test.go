@@ -101,6 +101,10 @@ func TestFailoverThatInterruptsAStartMakesAnOffsetJump(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := mirrorBatches(t, batch.Single(1, nil, nil))
 			lag := n.awaitFetching().Lag
+			lag.Update(time.Now(), func(p *messages.Progress) {
+				p.CompleteAt = 1
+				p.CoveredAt = 1
+			})
 			n.stopWith(failover)
 			for range tc.written {
 				_, err := n.replica().AppendInternal(t.Context(), batch.Single(1, nil, nil))
@@ -128,6 +132,7 @@ func TestFailoverThatInterruptsAStartMakesAnOffsetJump(t *testing.T) {
 			require.Equal(t, want, progress.Jump)
 			require.Equal(t, want.To, n.replica().Log().End())
 			require.Equal(t, tc.wantWritesFrom, progress.LocalWritesFrom)
+			require.Equal(t, tc.afterReturn, progress.CoveredAt == 0, "the previous stop's window")
 			if tc.afterReturn {
 				require.EqualValues(t, 5, progress.Lag())
 			}

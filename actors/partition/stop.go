@@ -54,10 +54,13 @@ func (w worker) stopFetchingAndSeal(ctx context.Context, work uint32) fsm.Input 
 		return failureInput(work, "seal", err)
 	}
 
-	if w.topicStart().AfterReturn && w.lag.Snapshot().Progress.StoppedAt != 0 {
-		// The stop has interrupted the start. The source has got the records since the previous stop from this log, so
-		// they are no lag.
-		w.lag.Update(w.manager.config.Clock.Now(), (*messages.Progress).ClearStop)
+	if w.topicStart().AfterReturn && w.lag.Snapshot().Progress.Replacement.Since != 0 {
+		// The log has not caught up since the return, so the progress may still be that of the previous stop. The
+		// records since then are no lag, and that stop's window would send applications back to before their move here.
+		w.lag.Update(w.manager.config.Clock.Now(), func(p *messages.Progress) {
+			p.ClearStop()
+			p.CoveredAt = 0
+		})
 	}
 	w.reconcileProgress(sealed)
 	if sealed, err = w.restoreReplaced(ctx, sealed); err != nil {
