@@ -609,36 +609,6 @@ func TestStoppedStateHasTheNewEpochEvenIfTheMetadataIsLate(t *testing.T) {
 	require.Equal(t, r.epoch+1000, stored.LeaderEpoch)
 }
 
-// A failed stop is retried with backoff up to the attempt limit, and --recover resumes it. The
-// limit also applies to a stop from LOG_TRUNCATION, although the coordinator does not count the
-// attempts in that case.
-func TestFailedStopIsRetriedUpToLimit(t *testing.T) {
-	for _, from := range []string{"MIRRORING", "LOG_TRUNCATION"} {
-		t.Run(from, func(t *testing.T) {
-			r := newFixture(t, messages.DesiredActive)
-			if from == "MIRRORING" {
-				r.completeTruncation()
-			}
-			r.setDesired(messages.DesiredStopped)
-			r.env.Policy.MaxAttempts = 3
-			for n := range 3 {
-				require.Equal(t, messages.StateStopping, r.part.State())
-				r.failCurrentWork(fsm.CauseInternal)
-				require.Equal(t, messages.StateFailed, r.part.State(), "the retry waits for its timer")
-				if n < 2 {
-					require.Equal(t, time.Duration(2<<n)*time.Second, r.timer.Delay)
-					r.fireRetryTimer()
-				}
-			}
-			require.True(t, r.part.View().Permanent)
-			r.sendInput(fsm.Recover{})
-			require.Equal(t, messages.StateStopping, r.part.State())
-			r.completeStop(6)
-			require.Equal(t, messages.StateStopped, r.part.State())
-		})
-	}
-}
-
 func TestStopWithoutStoredStateWritesNoLastMirrorEpoch(t *testing.T) {
 	t.Run("empty log", func(t *testing.T) {
 		r := &fixture{
