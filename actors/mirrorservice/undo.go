@@ -54,8 +54,7 @@ func refuseUndo(t *metadata.Topic, row messages.PlannedStart) error {
 	reason := row.Reason
 	if t != nil && t.Start.AfterReturn {
 		reason = fmt.Sprintf("the source lacks the records from offset %d, or has them with other leader "+
-			"epochs because "+
-			"they had not been mirrored again since their return", row.TruncateTo)
+			"epochs because they had not been mirrored again since their return", row.TruncateTo)
 	}
 	return fmt.Errorf("%s-%d: %s. If the applications run on the source, kagami mirror start --force quarantines "+
 		"these records and mirrors the source again. Otherwise keep them, and continue with kagami reverse",

@@ -108,8 +108,8 @@ func (w worker) moveGroups(ctx context.Context) {
 		return
 	}
 
-	// These reads take no disk slot. That of the marker's append has paced them, and the file could be closed again
-	// during another wait.
+	// These reads take no disk slot. They directly follow the marker's append, which had one, and the segment file
+	// could be closed again while they waited for another.
 	marker, err := findMarker(log, sealed)
 	if err == nil && marker.IsControl() {
 		err = w.manager.config.SkipMarkers(ctx, groups.MarkerRange{

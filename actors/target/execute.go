@@ -289,7 +289,8 @@ func (s *Service) listSyncedTopics(_ context.Context, mirror string) (synced []s
 		return nil, nil
 	}
 	for _, t := range s.node.Store.Image().TopicsOfMirror(mirror) {
-		// The mirror's age is unknown for as long as one topic is behind, or was deleted on the source.
+		// OffsetsAge is negative while any topic is behind or deleted on the source, so each topic is then judged
+		// alone. An overdue sync has an age, and holds no topic back; the status reports it as a risk.
 		if report.OffsetsAge >= 0 || s.config.Mirrors.OffsetsCurrent(t) {
 			synced = append(synced, t.Name)
 		}

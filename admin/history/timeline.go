@@ -58,10 +58,11 @@ type topicRequest struct {
 	desired messages.Desired
 }
 
-// addition has the partitions of a stopped topic from the number first on. They pass through the states of a stop.
+// addition describes partitions that were added to a stopped topic. They pass through STOPPING and STOPPED, although
+// they are not part of the stop.
 type addition struct {
 	incident *folding
-	first    int32
+	first    int32 // the lowest partition number that was added
 }
 
 // membership is the latest incident of a partition.

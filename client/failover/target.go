@@ -101,8 +101,8 @@ func (op *operation) reclaim(ctx context.Context) error {
 	return err
 }
 
-// withoutEarlierStops returns m without the losses and offset jumps of the topics that the operation may reclaim. Those
-// are from before the topics moved to a cluster whose writes this one has not seen.
+// withoutEarlierStops returns m without the losses and offset jumps of the topics that the operation may take back
+// from a lost cluster. Those figures belong to an earlier stop, and do not cover what that cluster has accepted since.
 func (op *operation) withoutEarlierStops(m client.MirrorStatus) client.MirrorStatus {
 	if !op.ToKagami || !op.AcceptDataLoss {
 		return m
