@@ -162,6 +162,7 @@ func (s *Server) describeMirror(
 			t.StartOffsets = s.image().Topic(p.Topic).StartOffsets()
 			t.Abandoned = s.image().Topic(p.Topic).IsAbandoned()
 			t.Rewound = s.image().Topic(p.Topic).IsRewound()
+			t.Reclaimed = s.image().Topic(p.Topic).IsReclaimed()
 			n := sort.Search(len(parts)-i, func(j int) bool { return parts[i+j].Topic != p.Topic })
 			t.Partitions = make([]wire.DescribeClusterMirrorsResponsePartitionDetail, 0, n)
 			out = append(out, t)

@@ -110,6 +110,9 @@ type DescribedPartition struct {
 	Jump messages.OffsetJump
 	// The offset after the last mirrored record; -1 unless the partition is STOPPED.
 	MirroredEnd int64
+	// Reclaimed means that the topic has moved to another cluster since its stop, and was taken back without the
+	// records that it got there. Stop and Jump do not cover those records.
+	Reclaimed bool
 
 	Protection protection.Partition // What would be lost if the source failed now.
 }
@@ -239,7 +242,9 @@ func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsRespons
 		existing.Partitions = slices.Grow(existing.Partitions, count)
 		for _, t := range m.Topics {
 			for j := range t.Partitions {
-				existing.add(toDescribedPartition(node, t.TopicName, &t.Partitions[j]))
+				p := toDescribedPartition(node, t.TopicName, &t.Partitions[j])
+				p.Reclaimed = t.Reclaimed
+				existing.add(p)
 			}
 		}
 	}

@@ -22,6 +22,9 @@ type TopicStop struct {
 	// cannot reach the point.
 	RewindTo          int64
 	Kept, AcceptsLoss bool
+	// Reclaimed means that the topic has moved to another cluster since, and was taken back without the records that it
+	// got there. The stop's loss, consistent point and offset jump do not cover those records.
+	Reclaimed bool
 	// OldSource is nil until the source has been read since the stop.
 	OldSource *OldSource
 }

@@ -47,6 +47,11 @@ func (p *targetPlanner) reclaimTopics(c messages.ReclaimTopics) error {
 			return checkNotFed(t)
 		}
 		p.addRecords(metadata.TopicMoveRecord(t.ID, messages.TopicMove{}))
+		if t.Desired == messages.DesiredStopped && !t.Move.IsZero() {
+			stop := t.Stop
+			stop.Reclaimed = true
+			p.setStop(t, stop)
+		}
 	}
 	target := p.img.Target(c.Mirror)
 	hasMoved := func(name string) bool { return target.Moves(p.img.Topic(name)) }

@@ -42,11 +42,20 @@ func TestReclaimedTopicIsNoLongerTheTargetsCopy(t *testing.T) {
 	f.mustRun(f.stageOfA(messages.TargetReleasing))
 	f.mustRun(messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}})
 	require.False(t, f.img.Topic("a").IsWriteFenced())
+	require.True(t, f.img.Topic("a").IsReclaimed())
 
 	a := messages.MirrorTopic{Name: "a", ID: f.img.Topic("a").ID}
 	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: []messages.MirrorTopic{a}, Force: true})
 	require.Zero(t, f.img.Target("m").Named("a"))
+	require.False(t, f.img.Topic("a").IsReclaimed())
 	require.True(t, f.img.Topic("b").Fed)
+}
+
+func TestTopicThatHasNotMovedIsNotMarkedAsReclaimed(t *testing.T) {
+	f := withTarget(t)
+	f.mustRun(takeA)
+	f.mustRun(messages.ReclaimTopics{Mirror: "m", Topics: []string{"a"}})
+	require.False(t, f.img.Topic("a").IsReclaimed())
 }
 
 func TestRejoinedTopicIsAdoptedWithoutItsLineages(t *testing.T) {

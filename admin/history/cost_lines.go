@@ -27,7 +27,7 @@ func (f *folding) describeCost(in *Incident) {
 	if f.desired == messages.DesiredStopped && !isLossless {
 		in.Loss = &f.loss
 	}
-	for i, line := range f.describeLoss() {
+	for i, line := range WithReclaimed(f.reclaimed, f.describeLoss()) {
 		if i == 0 {
 			line = "lost: " + line
 		}
@@ -71,7 +71,7 @@ func (f *folding) doubtAboutCost() string {
 		return "some changes were not recorded"
 	case f.account.IsSaving():
 		return "the adoption or replacement of topics on the target has not finished"
-	case f.account.LacksCounts():
+	case f.account.LacksCounts(), f.reclaimed > 0:
 		return "records may have gone that no replica has counted"
 	case f.desired == messages.DesiredActive && f.goalsLeft > 0:
 		return "some partitions have not started"

@@ -152,6 +152,7 @@ type folding struct {
 
 	stopped      int      // topics that the request told to stop
 	lossless     int      // those of them for which a switchover has found nothing missing
+	reclaimed    int      // topics that it has taken back from a cluster that may have accepted writes
 	goalsLeft    int      // see [goals]
 	lacksChanges bool     // some goals are unknown
 	continuedBy  *folding // the later command that has reached one of the goals
@@ -171,6 +172,9 @@ func (f *folding) add(e Event, aftereffect bool) {
 	}
 	if e.Command != nil {
 		f.addCommand(e.Command)
+	}
+	if e.Kind == messages.AuditReclaimed && e.origin != nil && e.origin.Action == messages.ActionReclaim {
+		f.reclaimed++
 	}
 	if e.Kind == KindCommand || e.Kind == messages.AuditLossless || isBookkeeping(e) {
 		return

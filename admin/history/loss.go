@@ -102,3 +102,17 @@ func (l Loss) Describe(partitions int) []string {
 	}
 	return out
 }
+
+// WithReclaimed returns the lines that describe a loss, after one about the given number of topics that were taken back
+// from a lost cluster. No stop has measured what those lack.
+func WithReclaimed(topics int, lines []string) []string {
+	if topics == 0 {
+		return lines
+	}
+	out := append([]string{"unknown, because " + plural.Phrase(topics, "topic was", "topics were") +
+		" taken back from another cluster without the records that were written there"}, lines...)
+	if len(lines) > 0 {
+		out[1] = "lost when mirroring stopped: " + out[1]
+	}
+	return out
+}

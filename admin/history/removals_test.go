@@ -63,6 +63,25 @@ func TestRemovalsOfAllReplicasJoinTheirCauseOnce(t *testing.T) {
 	}, got)
 }
 
+func TestTakingATopicBackHasALossOnlyIfTheTargetWasUnlocked(t *testing.T) {
+	for action, wantLoss := range map[messages.AuditAction]bool{
+		messages.ActionReclaim:      true,
+		messages.ActionTargetRemove: false, // it ends a handover that has not unlocked the target
+	} {
+		trail := newTrail("m")
+		trail.add(metadata.EncodeEvent(messages.AuditEvent{
+			Mirror: "m", ID: 1, AtMillis: 1, Action: action, By: messages.Requester{Principal: "User:ops"},
+			Changes: []messages.AuditChange{{Kind: messages.AuditReclaimed, Topic: "t"}},
+		}), 0)
+		line := newTimeline(nil)
+		for _, e := range expand(trail.unread[0]) {
+			line.add(e)
+		}
+		text := line.finish()[0].String()
+		require.Equal(t, wantLoss, strings.Contains(text, "lost: unknown, because 1 topic was taken back"), text)
+	}
+}
+
 func TestRemovalsFromAHundredThousandPartitionsShareALine(t *testing.T) {
 	sample.Skip(t, "TestRemovalsOfAllReplicasJoinTheirCauseOnce")
 	trail := newTrail("m")

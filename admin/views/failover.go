@@ -64,9 +64,12 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 		return nil
 	}
 	var patterns []string
-	partitions := 0
+	var partitions, reclaimed int
 	for _, topic := range topics {
 		partitions += len(topic.Partitions)
+		if topic.IsReclaimed() {
+			reclaimed++
+		}
 		if len(topics) <= patternTopicsMax {
 			patterns = append(patterns, regexp.QuoteMeta(topic.Name))
 		}
@@ -74,7 +77,7 @@ func newFailoverRow(image *metadata.Image, mirror string, t failoverTally) *fail
 	row := &failoverRow{
 		Topics:     len(topics),
 		Pattern:    messages.FormatList(patterns),
-		Lost:       t.Loss.Describe(partitions),
+		Lost:       history.WithReclaimed(reclaimed, t.Loss.Describe(partitions)),
 		RolledBack: t.Loss.RolledBack > 0,
 		Written:    -1,
 	}

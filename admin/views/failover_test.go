@@ -39,6 +39,15 @@ func TestFailoverCoversTheStoppedTopicsThatAreNotRetired(t *testing.T) {
 	}
 }
 
+func TestLossOfAReclaimedTopicIsUnknown(t *testing.T) {
+	image := withStops(t, newImage(t, 1, 1, 1), map[string]messages.TopicStop{"t000000": {At: 5, Reclaimed: true}})
+	var tally failoverTally
+	tally.Loss.Add(messages.Progress{CoveredAt: 4, SeenAt: 4, StoppedAt: 5})
+	lost := newFailoverRow(image, "m", tally).Lost
+	require.Contains(t, lost[0], "unknown, because 1 topic was taken back")
+	require.Contains(t, lost[1], "lost when mirroring stopped: 0 records")
+}
+
 func TestFailoverShowsLossAndGroupsOfAllNodesOrSaysUnknown(t *testing.T) {
 	c, nodes := newCluster(t, withStops(t, newImage(t, 2, 3, 1), map[string]messages.TopicStop{"t000001": {At: 8000}}))
 	nodes[1].groups = []Group{

@@ -101,19 +101,21 @@ func (op *operation) reclaim(ctx context.Context) error {
 	return err
 }
 
-// withoutEarlierStops returns m without the losses and offset jumps of the topics that the operation may take back
-// from a lost cluster. Those figures belong to an earlier stop, and do not cover what that cluster has accepted since.
+// withoutEarlierStops returns m without the losses and offset jumps of the topics that this or an earlier operation
+// takes back from a lost cluster. Those figures belong to an earlier stop, and do not cover what that cluster has
+// accepted since.
 func (op *operation) withoutEarlierStops(m client.MirrorStatus) client.MirrorStatus {
-	if !op.ToKagami || !op.AcceptDataLoss {
-		return m
-	}
-	mayHaveMoved := map[string]bool{}
-	for _, topic := range stoppedTopics(op.selected) {
-		mayHaveMoved[topic] = op.selected.Cycle[topic].State != cycle.Moving
+	// The partitions do not report this operation in a dry run, or before their leaders have the new metadata.
+	reclaims := map[string]bool{}
+	if op.ToKagami && op.AcceptDataLoss {
+		for _, topic := range stoppedTopics(op.selected) {
+			state := op.selected.Cycle[topic].State
+			reclaims[topic] = state != cycle.Moving && state.Writes() != cycle.Kagami
+		}
 	}
 	m.Details = slices.Clone(m.Details)
 	for i, p := range m.Details {
-		if mayHaveMoved[p.Topic] {
+		if p.Reclaimed || reclaims[p.Topic] {
 			m.Details[i].Stop = &messages.StopRecord{Lag: -1, LagAgeMillis: -1}
 			m.Details[i].Jump = messages.OffsetJump{}
 		}

@@ -24,23 +24,38 @@ func TestFailoverToKagamiRefusesTopicsThatTheTargetMayHave(t *testing.T) {
 }
 
 func TestReclaimedTopicIsNotReportedWithTheJumpAndLossOfItsEarlierStop(t *testing.T) {
-	for state, isReclaimed := range map[cycle.State]bool{
-		cycle.OnTarget: true, cycle.Returned: true, cycle.Releasing: true, cycle.Moving: false,
-		cycle.OnKagami: true, // the command is repeated
+	reclaim := Options{ToKagami: true, AcceptDataLoss: true}
+	for name, row := range map[string]struct {
+		options      Options
+		state        cycle.State
+		wasReclaimed bool
+		wantUnknown  bool
+	}{
+		"on the target":        {options: reclaim, state: cycle.OnTarget, wantUnknown: true},
+		"returned":             {options: reclaim, state: cycle.Returned, wantUnknown: true},
+		"perhaps unlocked":     {options: reclaim, state: cycle.Releasing, wantUnknown: true},
+		"no coordinator":       {options: reclaim, wantUnknown: true},
+		"still locked":         {options: reclaim, state: cycle.Moving},
+		"never moved":          {options: reclaim, state: cycle.OnKagami},
+		"repeated":             {options: reclaim, state: cycle.OnKagami, wasReclaimed: true, wantUnknown: true},
+		"later plain failover": {state: cycle.OnKagami, wasReclaimed: true, wantUnknown: true},
 	} {
 		m := client.MirrorStatus{
 			Topics: []client.TopicStatus{{Name: "t"}},
-			Cycle:  cycle.Positions{"t": {State: state}},
+			Cycle:  cycle.Positions{"t": {State: row.state}},
 			Details: []client.DescribedPartition{{
-				Topic: "t", Stop: &messages.StopRecord{Lag: 7}, Jump: messages.OffsetJump{To: 10_000},
+				Topic:     "t",
+				Stop:      &messages.StopRecord{Lag: 7},
+				Jump:      messages.OffsetJump{To: 10_000},
+				Reclaimed: row.wasReclaimed,
 			}},
 		}
 		m.Topics[0].Status = protection.FailedOver
-		op := &operation{Options: Options{ToKagami: true, AcceptDataLoss: true}, selected: m}
+		op := &operation{Options: row.options, selected: m}
 		own := op.withoutEarlierStops(m)
 		report := newReport(own, nil)
 		report.addJumps(own)
-		require.Equal(t, isReclaimed, len(report.WithoutJump) > 0, state)
-		require.Equal(t, isReclaimed, report.Topics[0].Missing < 0, state)
+		require.Equal(t, row.wantUnknown, len(report.WithoutJump) > 0, name)
+		require.Equal(t, row.wantUnknown, report.Topics[0].Missing < 0, name)
 	}
 }

@@ -273,6 +273,8 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 	TopicName string `json:"topicName"`
 	// For each partition, the offset below which a start position has left out records. Tag 2324.
 	StartOffsets []int64 `json:"startOffsets"`
+	// The topic has moved to another cluster since its stop, and was taken back without the records that it got there. Tag 2342.
+	Reclaimed bool `json:"reclaimed"`
 	// The topic was stopped by a rewind, so it may have records that its former source has deleted. Tag 2341.
 	Rewound bool `json:"rewound"`
 	// The topic was retired without a failover or switchover, as the copy of a deleted topic is. Tag 2340.
@@ -288,6 +290,7 @@ type DescribeClusterMirrorsResponseTopicPartitions struct {
 func (m *DescribeClusterMirrorsResponseTopicPartitions) Default() {
 	m.TopicName = ""
 	m.StartOffsets = nil
+	m.Reclaimed = false
 	m.Rewound = false
 	m.Abandoned = false
 	m.Partitions = nil
@@ -324,6 +327,10 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) append(dst []byte, v int
 		t.buf = kbin.AppendBool(t.buf, m.Rewound)
 		t.end(2341)
 	}
+	if m.Reclaimed {
+		t.buf = kbin.AppendBool(t.buf, m.Reclaimed)
+		t.end(2342)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -359,6 +366,9 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 			it.done(r)
 		case 2341:
 			m.Rewound = t.bool()
+			it.done(r)
+		case 2342:
+			m.Reclaimed = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -40,6 +40,8 @@ type TopicStopRecord struct {
 	AcceptsLoss bool `json:"acceptsLoss"`
 	// What has been seen of the topic on the source since the stop, as JSON, or empty. Tag 8.
 	OldSource string `json:"oldSource"`
+	// The topic has moved to another cluster since, and was taken back without the records that it got there. Tag 9.
+	Reclaimed bool `json:"reclaimed"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -60,6 +62,7 @@ func (m *TopicStopRecord) Default() {
 	m.Kept = false
 	m.AcceptsLoss = false
 	m.OldSource = ""
+	m.Reclaimed = false
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -120,6 +123,10 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = appendString(t.buf, m.OldSource, true)
 		t.end(8)
 	}
+	if m.Reclaimed {
+		t.buf = kbin.AppendBool(t.buf, m.Reclaimed)
+		t.end(9)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -160,6 +167,9 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 8:
 			m.OldSource = t.string(true)
+			it.done(r)
+		case 9:
+			m.Reclaimed = t.bool()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -130,7 +130,7 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 	r := &wire.TopicStopRecord{
 		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
 		Failover: s.Failover, Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
-		RewindToMs: s.RewindTo, Kept: s.Kept, AcceptsLoss: s.AcceptsLoss,
+		RewindToMs: s.RewindTo, Kept: s.Kept, AcceptsLoss: s.AcceptsLoss, Reclaimed: s.Reclaimed,
 	}
 	if s.OldSource != nil {
 		r.OldSource = *encodeJSON(s.OldSource)
@@ -148,6 +148,9 @@ func (t *Topic) IsAbandoned() bool {
 // t may be nil.
 func (t *Topic) IsRewound() bool { return t != nil && t.Stop.RewindTo != 0 }
 
+// IsReclaimed reports whether a stopped topic was taken back from a lost cluster. t may be nil.
+func (t *Topic) IsReclaimed() bool { return t != nil && t.Stop.Reclaimed }
+
 func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	t, err := b.mutableTopic(r.TopicID, false)
 	if err != nil {
@@ -156,7 +159,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 	t.Stop = messages.TopicStop{
 		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
 		Failover: r.Failover, Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
-		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss,
+		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss, Reclaimed: r.Reclaimed,
 	}
 	if r.OldSource == "" {
 		return nil
