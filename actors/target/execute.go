@@ -289,9 +289,7 @@ func (s *Service) listSyncedTopics(_ context.Context, mirror string) (synced []s
 		return nil, nil
 	}
 	for _, t := range s.node.Store.Image().TopicsOfMirror(mirror) {
-		// OffsetsAge is negative while any topic is behind or deleted on the source, so each topic is then judged
-		// alone. An overdue sync has an age, and holds no topic back; the status reports it as a risk.
-		if report.OffsetsAge >= 0 || s.config.Mirrors.OffsetsCurrent(t) {
+		if s.config.Mirrors.OffsetsCurrent(t) {
 			synced = append(synced, t.Name)
 		}
 	}
