@@ -49,7 +49,7 @@ var (
 // as context.DeadlineExceeded. Its text is meant for operators and names the commands that help.
 type Error struct {
 	Kind    error    // one of this package's Err values
-	Reasons []string // one for each topic, partition or group that is in the way
+	Reasons []string // the topics, partitions or groups that are in the way; several can share a reason
 	err     error
 }
 

@@ -223,7 +223,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if len(away) == 0 {
 		return report, nil
 	}
-	reasons := slices.Sorted(maps.Values(away))
+	reasons := groupByReason(away)
 	err = newError(ErrMovedAway, reasons, "mirroring has stopped, but not all topics are writable:%s",
 		bulletList(reasons))
 	if len(after.Topics) == 0 {
@@ -377,15 +377,27 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 		switch {
 		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
 		case fences[topic] != "":
-			found[topic] = fmt.Sprintf("topic %s is fenced here (%s); start mirroring it again. Only if that cluster "+
-				"is lost, delete its config %s, and do without the records that it has accepted "+
-				"since", topic, fences[topic], config.MirrorWriteFence)
+			found[topic] = fmt.Sprintf("writes are fenced here (%s); start mirroring again. Only if that cluster "+
+				"is lost, delete the topic config %s, and do without the records that it has accepted since",
+				fences[topic], config.MirrorWriteFence)
 		case moves[topic] != "" && !awaited:
-			found[topic] = fmt.Sprintf("topic %s has moved to the target cluster %s. %s",
-				topic, moves[topic], reclaimAdvice)
+			found[topic] = fmt.Sprintf("writing has moved to the target cluster %s. %s", moves[topic], reclaimAdvice)
 		}
 	}
 	return found, nil
+}
+
+// groupByReason returns one line for each distinct reason, which names its topics.
+func groupByReason(reasonOf map[string]string) (lines []string) {
+	topicsOf := map[string][]string{}
+	for _, topic := range slices.Sorted(maps.Keys(reasonOf)) {
+		reason := reasonOf[topic]
+		topicsOf[reason] = append(topicsOf[reason], topic)
+	}
+	for _, reason := range slices.Sorted(maps.Keys(topicsOf)) {
+		lines = append(lines, protection.Finding{Topics: topicsOf[reason], Text: reason}.String())
+	}
+	return lines
 }
 
 // mirroredTopics returns the topics of m for which no stop has been requested.

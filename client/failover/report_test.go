@@ -87,3 +87,8 @@ func TestLateWritesDoNotHideThatTheGroupsWereNotChecked(t *testing.T) {
 	require.ErrorIs(t, judgeLateUse(nil, messages.ErrTimedOut, "", ""), messages.ErrTimedOut)
 	require.NoError(t, judgeLateUse(nil, nil, "", ""))
 }
+
+func TestTopicsThatMovedAwayShareTheirAdvice(t *testing.T) {
+	lines := groupByReason(map[string]string{"c": "moved", "b": "fenced", "a": "moved"})
+	require.Equal(t, []string{"topic b: fenced", "topics a, c: moved"}, lines)
+}

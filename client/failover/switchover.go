@@ -355,7 +355,7 @@ func (s *switchover) isDeleted(ctx context.Context, topic string) bool {
 // preflight returns an error for problems that waiting cannot solve, such as a paused partition.
 func (s *switchover) preflight(ctx context.Context, m client.MirrorStatus) error {
 	away, err := s.findMovedAway(ctx, m)
-	problems := slices.Sorted(maps.Values(away))
+	problems := groupByReason(away)
 	if err != nil {
 		return err
 	}

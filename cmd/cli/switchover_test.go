@@ -675,7 +675,7 @@ func TestTopicsThatMovedAwayAreNotReportedWritable(t *testing.T) {
 		a, b := mirroredSites(t)
 		b.kagami(exitOK, "", switchover+" --reverse")
 		a.kagami(exitOK, "", switchover)
-		want := "topic t is fenced here (switchover to cluster " + a.node.ClusterID()
+		want := "topic t: writes are fenced here (switchover to cluster " + a.node.ClusterID()
 		b.kagami(exitFailed, "", switchover, want, "nothing was changed")
 		b.kagami(exitFailed, "", "failover --yes", want)
 		b.requireReadOnly()
