@@ -311,6 +311,7 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 		Dedicated:        p.report.Dedicated,
 		OwnTopics:        tenantTopics(p.image, view, reader.target),
 		OwnGrants:        access.OwnGrants(),
+		OwnDenials:       access.OwnDenials(),
 		HasCopies:        len(views.Source.ACLs)+len(views.Source.Settings) > 0,
 		CreatesACLs:      len(changes.Create) > 0,
 		Findings:         changes.Findings,

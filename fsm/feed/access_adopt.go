@@ -87,3 +87,20 @@ func (a Access) OwnGrants() (grants []string) {
 	}
 	return grants
 }
+
+// OwnDenials describes the target's own DENY ACLs that limit a copied grant. An operator creates one to keep the
+// applications away from a former source.
+func (a Access) OwnDenials() (denials []string) {
+	copied := a.selectCopies().acls
+	for _, acl := range a.There.ACLs {
+		if acl.Permission != messages.ACLDeny || !isOnApplicationResource(acl) {
+			continue
+		}
+		followsSource := slices.Contains(copied, acl) || slices.Contains(a.Source.ACLs, acl)
+		isLimited := func(grant messages.ACL) bool { return grant.Permission == messages.ACLAllow && Limits(acl, grant) }
+		if !followsSource && slices.ContainsFunc(copied, isLimited) {
+			denials = append(denials, acl.String())
+		}
+	}
+	return denials
+}

@@ -359,6 +359,14 @@ func TestProducerIDsReturnToTheirOrigin(t *testing.T) {
 	require.EqualValues(t, -9, copyOf(-9, a, c))
 }
 
+func TestOwnDenialsAreThoseThatLimitACopiedGrant(t *testing.T) {
+	a := accessTo("allow shop write topic orders", "allow * read topic orders", "deny intern read topic ord*")
+	a.There.ACLs = parseACLs(
+		"deny * write topic ord*", "deny intern read topic ord*", "deny shop write topic payroll",
+		"deny other write topic orders", "allow shop all topic orders")
+	require.Equal(t, []string{a.There.ACLs[0].String()}, a.OwnDenials())
+}
+
 func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {
 	shared := []string{
 		"allow etl read topic orders", "allow etl read group etl", "allow shop write topic ord*",

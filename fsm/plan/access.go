@@ -95,6 +95,7 @@ type Access struct {
 	Dedicated        bool
 	OwnTopics        []string // the target's topics that are neither internal nor this mirror's
 	OwnGrants        []string // the ACLs that grant more on adopted topics than the source does
+	OwnDenials       []string // the DENY ACLs that only the target has, and that limit a copied grant
 
 	HasCopies   bool // the source has ACLs or quotas
 	CreatesACLs bool
@@ -122,6 +123,11 @@ func (j *judge) access() {
 	isRehearsal := j.Reversal != nil && j.Reversal.Rehearsal
 	if len(a.OwnGrants) > 0 && !isRehearsal {
 		j.addf(KindOwnGrants, "%s: %s", OwnGrantsText, messages.ListAtMost(a.OwnGrants, shownMax))
+	}
+	if len(a.OwnDenials) > 0 && !isRehearsal {
+		j.addf(KindAccessDiffers, "the target has DENY ACLs that the source lacks, which would also apply after a "+
+			"failover; once the topics are locked there, delete those that only keep the applications away: %s",
+			messages.ListAtMost(a.OwnDenials, shownMax))
 	}
 	if a.CreatesACLs && a.MayAllowEveryone {
 		j.addf(KindAllowEveryone, "the target may allow everyone to use a resource without ACLs, "+
