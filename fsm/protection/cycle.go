@@ -274,6 +274,10 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 	if runsOnSource(step.Command) && a.conn.isSecured() {
 		out.Purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
+	mayBeHidden := step.Command == cycle.FailBack && a.Report.FailbackMirror == "" && a.conn.isSecured()
+	if mayBeHidden {
+		out.Purpose += "; if such a mirror exists, grant this mirror's user DESCRIBE on it there instead"
+	}
 	if a.needsLogin(step.Command, topics) {
 		out.Purpose += "; FILE has the address and the login for the guest there (docs/how-to/production.md)"
 	}

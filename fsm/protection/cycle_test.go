@@ -221,3 +221,17 @@ func TestStartOfTooManyTopicsToNameAsksForPatterns(t *testing.T) {
 	}
 	require.Contains(t, advise(Report{Cycle: positions}), "| mirror start --topics PATTERNS |")
 }
+
+func TestFailbackAdviceAllowsForAMirrorThatACLsHide(t *testing.T) {
+	mentionsGrant := func(knownMirror string, secured bool) bool {
+		report := &Report{
+			Cycle:          cycle.Positions{"x": {State: cycle.OnKagami, Facts: cycle.KagamiSource}},
+			FailbackMirror: knownMirror,
+		}
+		view := View{Source: "a:1", Summary: Summary{Partitions: 1}, Report: report}
+		return strings.Contains(view.Situation(Connection{Secured: secured}).Next.Purpose, "DESCRIBE")
+	}
+	require.True(t, mentionsGrant("", true))
+	require.False(t, mentionsGrant("home", true))
+	require.False(t, mentionsGrant("", false))
+}
