@@ -73,6 +73,7 @@ func addStoredPartitions(report *messages.TargetReport, image *metadata.Image, t
 func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror string, now time.Time) {
 	r.Return = ts.describeReturn(image, mirror, now)
 	r.Findings = append(r.Findings, findLeftByAbort(image, mirror)...)
+	r.Findings = append(r.Findings, findReclaimedFromReturn(image, mirror)...)
 	if r.Return == nil {
 		return
 	}
@@ -175,8 +176,30 @@ func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding 
 		Kind:   protection.KindLateTopics,
 		Topics: left,
 		For:    guest.Names(waiting),
-		Text:   "created on this cluster, so the next kagami reverse needs --topics",
+		Text:   needsNamingText,
 	}}
+}
+
+const needsNamingText = "created on this cluster, so the next kagami reverse needs --topics"
+
+// findReclaimedFromReturn is like findLeftByAbort for the topics that a failover has taken back after their return.
+func findReclaimedFromReturn(image *metadata.Image, mirror string) []protection.Finding {
+	t := image.Return(mirror)
+	if t == nil || t.Runs() || !t.IsFenced() {
+		return nil
+	}
+
+	isExcluded := excludedBy(image.Mirror(mirror))
+	reclaimed := slices.DeleteFunc(image.TopicsOf(t), func(local *metadata.Topic) bool {
+		isWritableHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
+		return !isWritableHere || isExcluded(local)
+	})
+	if len(reclaimed) == 0 {
+		return nil
+	}
+	return []protection.Finding{
+		{Kind: protection.KindLateTopics, Topics: guest.Names(reclaimed), Text: needsNamingText},
+	}
 }
 
 // lateTopics returns the writable topics of no mirror that are newer than the plan of t, or that its removal has left.

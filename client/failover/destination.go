@@ -117,6 +117,9 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 	m := op.selected
 	to := op.destination()
 	if len(m.Topics) == 0 { // the patterns match only topics of a return that belong to no mirror
+		if op.reclaims() && len(op.createdAndReturned()) > 0 {
+			return m, nil
+		}
 		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed",
 			m.Name)
 	}

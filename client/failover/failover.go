@@ -203,11 +203,13 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	}
 	// This is checked after the stop, so that a topic which has moved to another cluster cannot delay the failover of
 	// the others.
-	away, _ := op.findMovedAway(ctx, op.selected)
+	away := op.findReadOnly(ctx)
 	after = op.leaveAlone(after, slices.Collect(maps.Keys(away))...)
 	promoted := op.findPromoted(after)
 	own := op.withoutEarlierStops(without(after, promoted))
-	report := op.reviewACLs(ctx, newReport(own, results))
+	report := newReport(own, results)
+	report.addTopics(op.describeCreated(ctx))
+	op.reviewACLs(ctx, report)
 	report.Promoted = promoted
 	report.Repeated = op.isRepeated(m)
 	report.addJumps(own)
@@ -255,7 +257,7 @@ func (op *operation) confirmAndStop(
 		return op.requestRewind(ctx, m, rewind)
 	}
 	results, err := op.requestStop(ctx, m, client.StopOptions{Consistent: !op.Latest, OffsetJump: true})
-	if err == nil && op.ToKagami && op.AcceptDataLoss {
+	if err == nil && op.reclaims() {
 		err = op.reclaim(ctx)
 	}
 	return results, err
@@ -264,6 +266,7 @@ func (op *operation) confirmAndStop(
 // Preview returns the report that [Failover] would give now, and the status behind it. It changes nothing and does
 // not call Options.Confirm. While the source accepts writes, the figures keep changing. It fails with [ErrStopPending]
 // if the mirror's target could not take over. If the caller may not fail over, the report comes with [ErrNotPermitted].
+// It returns [ErrMovedAway] as the failover would.
 func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, client.MirrorStatus, error) {
 	op, m, err := beginFailover(ctx, dst, o)
 	if err != nil {
@@ -283,8 +286,23 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err != nil {
 		return nil, m, err
 	}
+	var staysAway error
+	if away := op.predictReadOnly(ctx); len(away) > 0 {
+		reasons := groupByReason(away)
+		staysAway = newError(ErrMovedAway, reasons, "nothing was changed, and a failover would not make all topics "+
+			"writable:%s", bulletList(reasons))
+		m = op.leaveAlone(m, slices.Collect(maps.Keys(away))...)
+		if len(m.Topics) == 0 {
+			return nil, m, staysAway
+		}
+	}
 	promoted := op.findPromoted(m)
-	report := op.reviewACLs(ctx, newPreview(op.withoutEarlierStops(without(m, promoted)), o.Latest))
+	own := op.withoutEarlierStops(without(m, promoted))
+	stopped := op.describeCreated(ctx)
+	if o.ToKagami && rewind == nil { // it also moves topics that are stopped already
+		stopped = append(stopped, newReport(without(own, mirroredTopics(own)), nil).Topics...)
+	}
+	report := op.reviewACLs(ctx, newPreview(own, stopped, o.Latest))
 	report.addRewind(rewind)
 	report.Promoted = promoted
 	report.Repeated = op.isRepeated(m)
@@ -304,7 +322,7 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 			DescribeStall(m), bulletList(m.Target.Stuck))
 		return nil, m, errors.Join(stall, denied)
 	}
-	return report, m, denied
+	return report, m, errors.Join(staysAway, denied)
 }
 
 // beginFailover is like begin. It waits briefly until the cost of the rollback is known, which it is not for a moment
@@ -381,7 +399,7 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 				"is lost, delete the topic config %s, and do without the records that it has accepted since",
 				fences[topic], config.MirrorWriteFence)
 		case moves[topic] != "" && !awaited:
-			found[topic] = fmt.Sprintf("writing has moved to the target cluster %s. %s", moves[topic], reclaimAdvice)
+			found[topic] = describeMove(moves[topic])
 		}
 	}
 	return found, nil

@@ -16,7 +16,8 @@ func (op *operation) checkPermissions(ctx context.Context, m client.MirrorStatus
 		stop.RewindTo = rewind.At
 	}
 	err := op.dst.AuthorizeStop(ctx, op.Mirror, topicNames(m), stop)
-	changesTarget := m.Target.Fed() || (m.Target != nil && op.AcceptDataLoss)
+	hadTarget := m.Target != nil || m.Return != nil
+	changesTarget := m.Target.Fed() || (hadTarget && op.AcceptDataLoss)
 	if err == nil && op.ToKagami && changesTarget {
 		err = op.dst.AuthorizeCluster(ctx, messages.ACLAlter)
 	}

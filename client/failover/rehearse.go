@@ -70,7 +70,7 @@ func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOpti
 	if r.WaitsFor, err = s.rehearseDrain(ctx, m); err != nil {
 		return nil, err
 	}
-	r.Denials = s.reviewACLs(ctx, newPreview(m, true)).Denials
+	r.Denials = s.reviewACLs(ctx, newPreview(m, nil, true)).Denials
 	return r, nil
 }
 

@@ -156,8 +156,9 @@ func (t *TopicReport) addPartition(p client.DescribedPartition) {
 	}
 }
 
-// newPreview returns the report that a failover would give if nothing changed in the meantime.
-func newPreview(m client.MirrorStatus, latest bool) *Report {
+// newPreview returns the report that a failover would give if nothing changed in the meantime. stopped has the
+// rows of the topics that it would move although they are not being mirrored.
+func newPreview(m client.MirrorStatus, stopped []TopicReport, latest bool) *Report {
 	r := &Report{Mirror: m.Name, DryRun: true}
 	rollsBack := m.RollsBack()
 	copiedAt := map[string]int64{}
@@ -187,6 +188,7 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 		r.Topics = append(r.Topics, expected)
 		unbounded[t.Name] = t.RPOMillis < 0
 	}
+	r.addTopics(stopped)
 	r.addJumps(m)
 	r.addUnknowns(m, unbounded)
 	r.addWarnings(m)
@@ -212,6 +214,12 @@ func newPreview(m client.MirrorStatus, latest bool) *Report {
 	slices.Sort(r.Consistent)
 	slices.Sort(r.Inconsistent)
 	return r
+}
+
+// addTopics adds rows, and keeps them sorted by name.
+func (r *Report) addTopics(rows []TopicReport) {
+	r.Topics = append(r.Topics, rows...)
+	slices.SortFunc(r.Topics, func(a, b TopicReport) int { return cmp.Compare(a.Name, b.Name) })
 }
 
 // addJumps adds the offset jumps of the report's topics.

@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -22,8 +21,7 @@ const reasonInterval = 20 * time.Second
 // checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been
 // accepted. Topics that have moved earlier do not delay the others, and the stop leaves them read-only.
 func (op *operation) checkToKagami(m client.MirrorStatus) error {
-	acceptsLoss := op.AcceptDataLoss && op.At == nil
-	if !op.ToKagami || acceptsLoss {
+	if !op.ToKagami || op.reclaims() {
 		return nil
 	}
 	row, taken := m.Cycle.Refused(cycle.ToKagami)
@@ -86,45 +84,6 @@ func (op *operation) announceRemaining(m client.MirrorStatus) {
 			m.Target.Remaining)
 	}
 }
-
-// reclaim makes the topics writable here that a stop has left to the target.
-func (op *operation) reclaim(ctx context.Context) error {
-	moved := op.findMoves(ctx, topicNames(op.selected))
-	if len(moved) == 0 {
-		return nil
-	}
-	_, err := op.dst.Target(ctx, messages.TargetRequest{
-		Action: messages.TargetReclaim,
-		Mirror: op.Mirror,
-		Topics: slices.Sorted(maps.Keys(moved)),
-	})
-	return err
-}
-
-// withoutEarlierStops returns m without the losses and offset jumps of the topics that this or an earlier operation
-// takes back from a lost cluster. Those figures belong to an earlier stop, and do not cover what that cluster has
-// accepted since.
-func (op *operation) withoutEarlierStops(m client.MirrorStatus) client.MirrorStatus {
-	// The partitions do not report this operation in a dry run, or before their leaders have the new metadata.
-	reclaims := map[string]bool{}
-	if op.ToKagami && op.AcceptDataLoss {
-		for _, topic := range stoppedTopics(op.selected) {
-			state := op.selected.Cycle[topic].State
-			reclaims[topic] = state != cycle.Moving && state.Writes() != cycle.Kagami
-		}
-	}
-	m.Details = slices.Clone(m.Details)
-	for i, p := range m.Details {
-		if p.Reclaimed || reclaims[p.Topic] {
-			m.Details[i].Stop = &messages.StopRecord{Lag: -1, LagAgeMillis: -1}
-			m.Details[i].Jump = messages.OffsetJump{}
-		}
-	}
-	return m
-}
-
-const reclaimAdvice = "Only if that cluster is lost, kagami failover --to kagami --accept-data-loss makes a topic " +
-	"writable here, without any record that the target has accepted"
 
 // findMoves returns the cluster ID of the target for each of the topics that a stop has moved to one. It returns nil if
 // that is unknown, and omits the topics on which the user lacks DESCRIBE_CONFIGS, which a failover does not need.

@@ -81,7 +81,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 			if report.Rewind != nil {
 				return report, errors.Join(err, printRewindPreview(cmd, m, report.Rewind))
 			}
-			if o.ToKagami && m.Target.Fed() {
+			if o.ToKagami && m.Target.Fed() && !o.AcceptDataLoss {
 				printf(cmd.ErrOrStderr(), "The target would keep these topics locked until they are mirrored again.\n")
 			}
 			return report, errors.Join(err, printPreview(cmd, m, *latest))

@@ -119,6 +119,7 @@ func TestSingleTopicsFindTheirWayHome(t *testing.T) {
 		"rewound":  mishap.rewindRecreated,
 		"retired":  mishap.retireRecreated,
 		"alone":    mishap.returnFromCAlone,
+		"created":  mishap.loseSourceAfterReturn,
 		"purged":   mishap.rewindPurged,
 		"together": mishap.returnFromCTogether,
 		"down":     mishap.returnWhileCIsDown,
@@ -128,6 +129,42 @@ func TestSingleTopicsFindTheirWayHome(t *testing.T) {
 	} {
 		// They run in turn, because Kafka could assign the topics of one to the guest of another.
 		t.Run(topic, func(t *testing.T) { run(newMishap(t, a, c, topic)) })
+	}
+}
+
+// A counts as lost before the last reversal. Two of the returned topics were created on Kagami.
+func (w mishap) loseSourceAfterReturn() {
+	first := w.topic + "-first"
+	second := w.topic + "-second"
+	w.kagami(0, "failover", "--yes")
+	created, err := w.b.Admin.CreateTopics(w.ctx, 1, 1, nil, first, second)
+	require.NoError(w.t, err)
+	require.NoError(w.t, created.Error())
+	writeToAll := func() {
+		for _, topic := range []string{w.topic, first, second} {
+			require.NoError(w.t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 1}))
+		}
+	}
+	writeToAll() // without a batch in common, the second return would ask for --replace
+	w.kagami(0, "reverse", "--topics", w.topic+".*", "--yes")
+	w.follow("switchover")
+	w.awaitStep("reverse")
+
+	reclaim := []string{"failover", "--to", "kagami", "--accept-data-loss"}
+	require.Regexp(w.t, "(?s)make 4 topics.*"+first+" +1 +- +unknown", w.kagami(0, append(reclaim, "--dry-run")...))
+	for _, topic := range []string{first, w.other} {
+		require.Contains(w.t, w.kagami(0, append(reclaim, "--yes", "--topics", topic)...), "1 topic of mirror dr is")
+	}
+	for _, mode := range []string{"--dry-run", "--yes"} {
+		require.Contains(w.t, w.kagami(1, "failover", mode), w.topic+", "+second+": writing has moved")
+	}
+	require.Contains(w.t, w.kagami(0, append(reclaim, "--yes")...), second)
+	writeToAll()
+
+	w.follow("reverse", "switchover", "reverse")
+	w.awaitProtected()
+	for _, topic := range []string{first, second} {
+		require.Len(w.t, mishap{fedTarget: w.fedTarget, topic: topic}.read(w.a), 2)
 	}
 }
 
