@@ -243,7 +243,9 @@ func (ts *Targets) AddToReport(
 		Problem:   h.Problem,
 		Stuck:     h.Stuck,
 	}
-	if down := ts.down.Load(); down != nil && !t.Runs() {
+	if t.Runs() {
+		r.TargetDown = t.DownSince != 0
+	} else if down := ts.down.Load(); down != nil {
 		r.TargetDown = (*down)[t.ID]
 	}
 
@@ -337,6 +339,11 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 		Kind: protection.KindTargetLeftOut,
 		Text: "writable on this cluster, and not on the target",
 	}
+	unlocked := protection.Finding{
+		Kind: protection.KindTargetUnlocked,
+		Text: "taken back from the target " + t.Address + ", which can still accept writes whenever it runs; " +
+			"keep clients away from it, because nothing copies those",
+	}
 
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
 		var f *protection.Finding
@@ -349,6 +356,8 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 			f = &promoted
 		case t.Moves(local):
 			f = &pending
+		case local.IsReclaimed() && !p.Has(cycle.Retired) && t.Topic(local).Stage != messages.TargetFed:
+			f = &unlocked
 		case p.State == cycle.OnKagami:
 			f = &leftOut
 		default:
@@ -360,7 +369,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	if !t.Feeds() && len(moved.Topics) == 0 { // the target no longer matters
 		leftOut.Topics = nil
 	}
-	findings := slices.DeleteFunc([]protection.Finding{split, promoted, pending, moved, leftOut},
+	findings := slices.DeleteFunc([]protection.Finding{split, promoted, pending, moved, unlocked, leftOut},
 		func(f protection.Finding) bool { return len(f.Topics) == 0 })
 	if len(t.SkippedGroups) > 0 && len(moved.Topics) > 0 {
 		findings = append(findings, protection.Finding{

@@ -178,3 +178,28 @@ func TestStopIsUnexaminedUntilItHasAResult(t *testing.T) {
 	require.Empty(t, unwritten)
 	require.Equal(t, []string{"stopped again"}, unexamined)
 }
+
+func TestReclaimedTopicIsNotCalledLockedOnATargetThatWasUnlocked(t *testing.T) {
+	for stage, want := range map[messages.TargetStage]protection.Kind{
+		messages.TargetReleased:  protection.KindTargetUnlocked,
+		messages.TargetReleasing: protection.KindTargetUnlocked,
+		messages.TargetFed:       protection.KindTargetLeftOut, // it was reclaimed from a return
+	} {
+		id := messages.NewTopicID()
+		applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
+			&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: -1},
+			metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m.stopped")),
+			metadata.TopicStopRecord(id, messages.TopicStop{Reclaimed: true}),
+			metadata.TargetRecord(messages.Target{
+				Mirror: "m", ID: "1", Phase: messages.TargetFeeding, DownSince: 1,
+				Topics: []messages.TargetTopic{{Name: "t", Stage: stage, Taken: true}},
+			}),
+		})
+		require.NoError(t, err)
+		var r protection.Report
+		new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+		require.Len(t, r.Findings, 1)
+		require.Equal(t, want, r.Findings[0].Kind)
+		require.True(t, r.TargetDown, "it is fed again, and the other topics may still have to be taken back")
+	}
+}

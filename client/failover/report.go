@@ -280,6 +280,11 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 	if f, found := protection.Find(slices.Concat(after.Findings, before.Findings), protection.KindAutoCreate); found {
 		r.Notes = append(r.Notes, f)
 	}
+	for _, f := range after.Findings {
+		if f.Kind == protection.KindTargetUnlocked {
+			r.Notes = append(r.Notes, f)
+		}
+	}
 	for _, f := range before.Findings {
 		if f.Kind == protection.KindTargetReplicas && r.Target != "" {
 			r.Notes = append(r.Notes, f)

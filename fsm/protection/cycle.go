@@ -218,8 +218,11 @@ func (a adviser) returnObstacles() (text string) {
 // describeMove describes a mirror that copies nothing any more.
 func (a adviser) describeMove(p cycle.Position, subject string) (SituationName, string) {
 	stopped, counts := Find(a.Report.Findings, KindStopped)
+	onTarget := a.Report.Cycle.Where(func(other cycle.Position) bool {
+		return other.State == cycle.OnTarget && !other.Has(cycle.Retired)
+	})
 	switch {
-	case p.State == cycle.OnTarget:
+	case p.State == cycle.OnTarget, p.State == cycle.OnKagami && len(onTarget) > 0:
 		return MovedToTarget, a.describeOnTarget(counts)
 	case p.State == cycle.Elsewhere:
 		return NoStandby, "The applications of " + subject + " have moved to another cluster. " + noStandby

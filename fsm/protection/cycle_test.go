@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fsm/cycle"
+	"kagami/messages"
 )
 
 func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
@@ -234,4 +235,19 @@ func TestFailbackAdviceAllowsForAMirrorThatACLsHide(t *testing.T) {
 	require.True(t, mentionsGrant("", true))
 	require.False(t, mentionsGrant("home", true))
 	require.False(t, mentionsGrant("", false))
+}
+
+func TestStatusNamesBothClustersIfOnlySomeTopicsWereTakenBack(t *testing.T) {
+	report := &Report{
+		Target:   &Target{Address: "c:1"},
+		Findings: []Finding{{Kind: KindStopped, Topics: []string{"x", "y"}}},
+		Cycle: cycle.Positions{
+			"x": {State: cycle.OnKagami, Facts: cycle.SourceDown},
+			"y": {State: cycle.OnTarget, Facts: cycle.SourceDown},
+		},
+	}
+	report.Cycle.Relate()
+	view := View{Source: "a:1", Report: report, States: map[string]int{messages.StateStopped.String(): 1}}
+	view.Summary.Add(messages.TopicPartition{Topic: "x"}, Partition{Level: FailedOver})
+	require.Regexp(t, "topic y on c:1.* topic x run on this cluster", view.Situation(Connection{}).Sentence)
 }

@@ -109,6 +109,7 @@ const (
 	KindTargetOwnOffsets       Kind = "target-own-offsets"
 	KindTargetStalled          Kind = "target-stalled"
 	KindTargetUnreachable      Kind = "target-unreachable"
+	KindTargetUnlocked         Kind = "target-unlocked"
 	KindTargetUsers            Kind = "target-users"
 	KindLeftover               Kind = "topic-leftover"
 	KindLoopUnknown            Kind = "topic-loop-unknown"
