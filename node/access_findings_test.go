@@ -137,6 +137,32 @@ func awaitFinding(
 
 const importUsers = config.MirrorUsersImport + "=true"
 
+func TestFailoverNamesTheUsersThatCannotLogIn(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		src := startSecured(t)
+		dst := startSecured(t)
+		src.addApplication("app", "app-4711", "t", "t")
+		nodetest.SetSCRAM(t, src.admin, "unrelated", "unrelated-4711")
+		dst.mirror("m", src)
+		require.Equal(t, []string{"users-missing"}, dst.risksAfterSync("m"))
+		nodetest.Stop(t, src.Node)
+
+		report, err := failover.Failover(t.Context(), client.Wrap(dst.admin), failover.Options{Topics: []string{"t"}})
+		require.NoError(t, err)
+		note, _ := protection.Find(report.Notes, protection.KindUsersLockedOut)
+		require.Contains(t, note.Text, "(app)")
+
+		isNoted := func() bool {
+			time.Sleep(accessSyncTime)
+			_, found := protection.Find(accessFindings(t, dst.admin, "m"), protection.KindUsersLockedOut)
+			return found
+		}
+		require.True(t, isNoted())
+		nodetest.SetSCRAM(t, dst.admin, "app", "app-4711")
+		require.False(t, isNoted())
+	})
+}
+
 func TestUsersOfOneSourceGetNoAccessToAnothersTopics(t *testing.T) {
 	for name, second := range map[string]string{"both import": "true", "only the first imports": "false"} {
 		t.Run(name, func(t *testing.T) {

@@ -280,7 +280,8 @@ func (ts *Targets) AddToReport(
 	case t.Feeds() && !image.HasFailedOver(mirror):
 		// The applications log in to the target instead.
 		r.Findings = slices.DeleteFunc(r.Findings, func(f protection.Finding) bool {
-			return f.Kind.Check() == protection.CheckUsers && f.Kind != protection.KindTargetUsers // that is a return's
+			isOfStoppedTopics := f.Kind == protection.KindTargetUsers || f.Kind == protection.KindUsersLockedOut
+			return f.Kind.Check() == protection.CheckUsers && !isOfStoppedTopics
 		})
 		_, promoted := protection.Find(r.Findings, protection.KindTargetPromoted)
 		if !promoted && len(r.Target.Adopting) == 0 {

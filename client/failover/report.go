@@ -281,7 +281,7 @@ func (r *Report) addNotes(before, after client.MirrorStatus) {
 		r.Notes = append(r.Notes, f)
 	}
 	for _, f := range after.Findings {
-		if f.Kind == protection.KindTargetUnlocked {
+		if f.Kind == protection.KindTargetUnlocked || f.Kind == protection.KindUsersLockedOut {
 			r.Notes = append(r.Notes, f)
 		}
 	}

@@ -52,7 +52,7 @@ var requirements = []requirement{
 			"in a failover.",
 	},
 	{
-		check: CheckUsers, holds: "no SCRAM user of the topics is missing here",
+		check: CheckUsers, holds: "no SCRAM user of the topics is known to be missing here",
 		purpose: "This check passes if the applications could log in after a failover.",
 	},
 	{

@@ -123,6 +123,7 @@ const (
 	KindUsersDeleted           Kind = "users-deleted"
 	KindUsersDoubtful          Kind = "users-doubtful"
 	KindImportFailed           Kind = "users-import-failed"
+	KindUsersLockedOut         Kind = "users-locked-out"
 	KindUsersMissing           Kind = "users-missing"
 	KindUsersNotCopied         Kind = "users-not-copied"
 	KindUsersShared            Kind = "users-shared"

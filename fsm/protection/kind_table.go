@@ -472,6 +472,11 @@ var kindTable = []kindInfo{
 		meaning: "The source has [deleted many users at once](../design/metadata-sync.md#mass-deletions).",
 	},
 	{
+		kind: KindUsersLockedOut, check: CheckUsers, severity: note,
+		meaning: "Topics have failed over to this cluster, which lacks SCRAM users that have ACLs on them. " +
+			"The failover's report repeats this note.",
+	},
+	{
 		kind: KindUsersDoubtful, check: CheckUsers, severity: note,
 		meaning: "SCRAM users that may use the topics cannot log in to this cluster in the way that they log in " +
 			"to the source.",

@@ -63,7 +63,7 @@ func (s *Sync) Findings(image *metadata.Image, mirror string) []protection.Findi
 		j = s.newJudgement(image, mirror, seen)
 		denied, ownDenials := j.denialFindings()
 		j.findings = slices.Concat(massDeletion(mi), j.blocked(), j.userFindings(), denied, j.refusalFindings(),
-			j.lockouts(ownDenials), j.settingFindings(), j.autoCreation(),
+			j.lockouts(ownDenials), j.settingFindings(), j.autoCreation(), j.lockedOutUsers(),
 			sharedUsers(image, mirror, s.static), j.withheldGrants(), j.otherSources(), reviewNotes(image, mirror))
 		s.judged.Store(j)
 	}

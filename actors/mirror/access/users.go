@@ -119,9 +119,9 @@ func (s *Pass) importUsers(ctx context.Context, credentials fetch.Settings, excl
 	return err
 }
 
-// topicUsers returns the names to which the source grants something on the mirrored topics. anyone means that other
+// topicUsers returns the names to which the source grants something on the sorted topics. anyone means that other
 // users may use the topics too, or that the ACLs are unknown.
-func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
+func (j *judgement) topicUsers(topics []string) (granted map[string]bool, anyone bool) {
 	if !j.seen.acls.isListed() {
 		return nil, true
 	}
@@ -129,12 +129,12 @@ func (j *judgement) topicUsers() (granted map[string]bool, anyone bool) {
 	for _, a := range j.seen.acls.acls {
 		name, isUser := strings.CutPrefix(a.Principal, messages.ACLUserPrefix)
 		grantsTopics := a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow
-		if isUser && grantsTopics && len(a.CoveredIn(j.topics)) > 0 {
+		if isUser && grantsTopics && len(a.CoveredIn(topics)) > 0 {
 			granted[name] = true
 		}
 	}
 	return granted, granted[messages.ACLWildcard] ||
-		(j.seen.settings.mayBeOpen() && len(uncovered(j.topics, messages.ACLTopic, j.seen.acls.acls)) > 0)
+		(j.seen.settings.mayBeOpen() && len(uncovered(topics, messages.ACLTopic, j.seen.acls.acls)) > 0)
 }
 
 const notNeededFix = "If a user is not needed here, add it to the mirror config " + config.MirrorUsersExclude + "."
@@ -154,7 +154,7 @@ func (j *judgement) neededUsers() func(name string) bool {
 // userFindings returns the findings about the source's needed users that cannot log in here as they do there.
 func (j *judgement) userFindings() []protection.Finding {
 	isNeeded := j.neededUsers()
-	granted, anyone := j.topicUsers()
+	granted, anyone := j.topicUsers(j.topics)
 	withheld := j.foreignUsers()
 	plain := config.PlainUsers(j.static)
 	conflicts := map[string]bool{}
@@ -209,6 +209,35 @@ func (j *judgement) userFindings() []protection.Finding {
 		userFinding(protection.Finding{Kind: protection.KindUsersDoubtful, Fix: notNeededFix}, doubtful,
 			"SCRAM users that may use the topics have no credential of their own here for the mechanism that they "+
 				"use on the source", "if they are needed, set their passwords here"))
+}
+
+// lockedOutUsers returns the note about the source's needed users that do not exist here, although their topics have
+// failed over to this cluster. With a target, nothing has asked for them before.
+func (j *judgement) lockedOutUsers() []protection.Finding {
+	var topics []string
+	for _, t := range j.image.TopicsOfMirror(j.mirror) {
+		isInUse := !t.Stop.Retired || t.IsReclaimed()
+		if t.Desired == messages.DesiredStopped && !t.IsWriteFenced() && isInUse {
+			topics = append(topics, t.Name)
+		}
+	}
+	if len(topics) == 0 {
+		return nil
+	}
+
+	isNeeded := j.neededUsers()
+	granted, _ := j.topicUsers(topics)
+	plain := config.PlainUsers(j.static)
+	var missing []string
+	for name := range j.seen.users.all() {
+		exists := j.image.HasCredential(name) || slices.Contains(plain, name)
+		if granted[name] && isNeeded(name) && !exists {
+			missing = append(missing, name)
+		}
+	}
+	note := protection.Finding{Kind: protection.KindUsersLockedOut, AfterFailover: true, For: topics}
+	return userFinding(note, missing, "SCRAM users of topics that have failed over to this cluster do not exist here",
+		"if their applications are to run here, add them with kagami user create")
 }
 
 const conflictFix = "If a name is the same application on both sources, set its password here, and the ACLs of both " +
