@@ -270,7 +270,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 		m.view.Selection = messages.FormatList(topics.Items())
 	}
 	if report != nil {
-		m.OffsetsAgeMillis = millis(report.OffsetsAge)
+		m.OffsetsAgeMillis = millis(report.ExactOffsetsAge())
 		m.Findings = append(m.Findings, report.Findings...)
 		m.Points = report.Points
 		m.Target = report.Target

@@ -29,6 +29,7 @@ func (n *Node) Report(name string) *protection.Report {
 	failedOver := image.HasFailedOver(name)
 	checked := n.Mirrors.Checked(image, name)
 	r := &protection.Report{Pending: checked.Pending, Source: checked.Source, OffsetsAge: n.offsetsAge(name)}
+	r.OffsetsMayBeOlder = n.Mirrors.Progress(name).InEffect.IsZero()
 	r.FailbackMirror = checked.FailbackMirror
 	rounds := n.Mirrors.Rounds(name)
 	outage := rounds.Outage(m.State.Outage)

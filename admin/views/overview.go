@@ -139,7 +139,7 @@ func (c *Console) localTallies(r tallyRequest) tallies {
 	for _, m := range s.image.Mirrors() {
 		if report := c.cfg.Local.Report(m.Name); report != nil {
 			out.get(m.Name).Report = report
-			out.get(m.Name).OffsetsAge = report.OffsetsAge
+			out.get(m.Name).OffsetsAge = report.ExactOffsetsAge()
 		}
 	}
 	return out

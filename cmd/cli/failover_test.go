@@ -369,3 +369,16 @@ func TestFailbackQuarantinesHistoryThatOnlyTheOriginalRetains(t *testing.T) {
 		})
 	})
 }
+
+func TestRestartDoesNotMakeGroupOffsetsLookRecent(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		nodetest.Stop(t, a.node)
+		nodetest.Stop(t, b.node)
+		time.Sleep(time.Hour)
+		b.start()
+		time.Sleep(3 * time.Minute)
+		require.Regexp(t, `(?m)^t +\d+ +- `, b.kagami(exitOK, "", "failover --dry-run"))
+		require.NotContains(t, b.kagami(exitFailed, "", "status"), "Group offsets were copied")
+	})
+}

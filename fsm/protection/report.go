@@ -146,6 +146,8 @@ type Report struct {
 	TargetDown bool `json:"-"`
 	// OffsetsAge is the time since group offsets were last copied, or negative if that is unknown.
 	OffsetsAge time.Duration
+	// OffsetsMayBeOlder means that this coordinator has not copied any, so OffsetsAge only counts from its start.
+	OffsetsMayBeOlder bool `json:",omitempty"`
 	// Points has the sets of topics that a failover rolls back.
 	Points []Point `json:",omitempty"`
 	// PointsUnknown means that the coordinator has not read them yet.
@@ -284,12 +286,22 @@ func (r *Report) pendingReason() string {
 	return "these checks have not run yet: " + strings.Join(names, ", ")
 }
 
+// ExactOffsetsAge returns OffsetsAge, or -1 if that is only a lower bound.
+func (r *Report) ExactOffsetsAge() time.Duration {
+	if r.OffsetsMayBeOlder {
+		return -1
+	}
+	return r.OffsetsAge
+}
+
 // offsetsProblem says why the copied group offsets keep the mirror from being protected. late means that they are a
 // risk.
 func (r *Report) offsetsProblem() (reason string, late bool) {
 	switch {
 	case r.OffsetsAge < 0:
 		return "group offsets are not known to be current yet", false
+	case r.OffsetsAge > OffsetsAgeMax && r.OffsetsMayBeOlder:
+		return "group offsets have not been copied for at least " + timefmt.Duration(r.OffsetsAge), true
 	case r.OffsetsAge > OffsetsAgeMax:
 		return "group offsets were last copied " + timefmt.Duration(r.OffsetsAge) + " ago", true
 	}
