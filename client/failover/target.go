@@ -48,11 +48,20 @@ func (op *operation) checkUsableCopy(m client.MirrorStatus) error {
 // DescribeStall says in one line why the stuck target of m could not take over, and what the operator can do. The text
 // begins in lower case and ends with a period.
 func DescribeStall(m client.MirrorStatus) string {
-	return "a failover would not finish, because " + escape.OneLine(m.Target.Obstacle()) + ". " + stallChoices
+	return "a failover would not finish, because " + explainStall(m)
 }
 
-const stallChoices = "Repair the target (kagami check prints the fixes), or run kagami failover --to kagami to make " +
-	"the topics writable here."
+// explainStall returns the obstacle and the operator's choices. Once the target may be unlocked, this cluster is no
+// safe choice.
+func explainStall(m client.MirrorStatus) string {
+	obstacle := escape.OneLine(m.Target.Obstacle())
+	isLocked := func(topic string) bool { return m.Cycle[topic].State.Writes() != cycle.Target }
+	if !slices.ContainsFunc(m.Target.Stuck, isLocked) {
+		return obstacle + ". The target has all records and is taking over. If this lasts, repair it."
+	}
+	return obstacle + ". Repair the target (kagami check prints the fixes), or run kagami failover --to kagami to " +
+		"make the topics writable here."
+}
 
 // stallPatience is how long a target must be stuck during a handover before the operator is offered the choices.
 const stallPatience = 5 * time.Second
@@ -170,7 +179,7 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			op.Progress(Event{Stopping, "Waiting: " + shown, int64(left)})
 		}
 		if stall.isDue(m.Target, op.clock.Now()) {
-			op.logf("Warning: the handover waits, because %s. %s", escape.OneLine(m.Target.Obstacle()), stallChoices)
+			op.logf("Warning: the handover waits, because %s", explainStall(m))
 		}
 		if op.clock.Sleep(ctx, handoverPause(m)) != nil {
 			return newError(ErrStopPending, waiting,

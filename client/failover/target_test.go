@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/messages"
 )
@@ -34,6 +35,11 @@ func TestSwitchoverDoesNotStopWithoutTheCoordinatorsReport(t *testing.T) {
 func TestStallIsDescribedWithBothChoices(t *testing.T) {
 	require.Regexp(t, "it is down. Repair the target.* --to kagami",
 		DescribeStall(client.MirrorStatus{Target: stuckTarget()}))
+}
+
+func TestStallAfterTheUnlockDoesNotOfferThisCluster(t *testing.T) {
+	m := client.MirrorStatus{Target: stuckTarget(), Cycle: cycle.Positions{"t": {State: cycle.Releasing}}}
+	require.NotContains(t, DescribeStall(m), "--to kagami")
 }
 
 func TestOnlyALastingStallIsAnnouncedAndOnlyOnce(t *testing.T) {
