@@ -69,6 +69,9 @@ func (b busClient) request(
 		messages.ErrNotCoordinator), func(ctx context.Context) ([]byte, error) {
 		return b.bus.Request(ctx, subject(shard, epoch), body)
 	})
+	if err == nil && len(out) == 0 {
+		err = fmt.Errorf("%w: it has stopped or given up the request", messages.ErrNotCoordinator)
+	}
 	if errors.Is(err, bus.ErrNoResponders) {
 		err = fmt.Errorf("%w: %w", messages.ErrNotCoordinator, err)
 	}

@@ -29,6 +29,8 @@ func TestClientAddressesCurrentCoordinator(t *testing.T) {
 	_, err = states.WriteMirrorStates(t.Context(), "m", nil)
 	require.ErrorIs(t, err, messages.ErrNotCoordinator)
 	require.Equal(t, []string{"write.0.5"}, bus.Requested)
+	_, err = states.ReadMirrorStates(t.Context(), "m", nil)
+	require.ErrorIs(t, err, messages.ErrNotCoordinator, "a coordinator that stops sends an empty response")
 }
 
 func TestClientAbandonsUnresponsiveCoordinator(t *testing.T) {
