@@ -343,7 +343,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 	unlocked := protection.Finding{
 		Kind: protection.KindTargetUnlocked,
 		Text: "taken back from the target " + t.Address + ", which can still accept writes whenever it runs; " +
-			"keep clients away from it, because nothing copies those",
+			"keep clients away from it, because nothing copies what they write there",
 	}
 
 	for _, local := range image.TopicsOfMirror(t.Mirror) {
@@ -357,7 +357,7 @@ func describeStages(image *metadata.Image, t *metadata.Target, problem string) [
 			f = &promoted
 		case t.Moves(local):
 			f = &pending
-		case local.IsReclaimed() && !p.Has(cycle.Retired) && t.Topic(local).Stage != messages.TargetFed:
+		case local.IsReclaimed() && t.Topic(local).Stage != messages.TargetFed:
 			f = &unlocked
 		case p.State == cycle.OnKagami:
 			f = &leftOut

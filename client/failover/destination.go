@@ -120,8 +120,8 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 		if op.reclaims() && len(op.createdAndReturned()) > 0 {
 			return m, nil
 		}
-		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed",
-			m.Name)
+		return m, newError(ErrNoTopics, nil, "mirror %s copies none of the selected topics, so nothing was changed; "+
+			"for the next step, run: kagami status", m.Name)
 	}
 	r := planRoute(m, to, takes)
 	uncounted := m.Uncounted()

@@ -167,7 +167,11 @@ func (op *operation) selectTopics(m client.MirrorStatus, omitted []string) clien
 	op.leftAlone = map[string]bool{}
 	m = op.leaveAlone(m, omitted...)
 	op.selected = m
-	if uncounted := m.Uncounted(); len(uncounted) < len(m.Topics) {
+	uncounted := m.Uncounted()
+	if op.reclaims() { // a topic that a switchover has moved does not count either, but its applications need it
+		uncounted = slices.DeleteFunc(uncounted, func(topic string) bool { return !m.Cycle[topic].Has(cycle.Retired) })
+	}
+	if len(uncounted) < len(m.Topics) {
 		m = op.leaveAlone(m, uncounted...)
 	}
 	return m
@@ -228,7 +232,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	reasons := groupByReason(away)
 	err = newError(ErrMovedAway, reasons, "mirroring has stopped, but not all topics are writable:%s",
 		bulletList(reasons))
-	if len(after.Topics) == 0 {
+	if len(report.Topics)+len(promoted) == 0 {
 		return nil, err
 	}
 	return report, err
@@ -286,19 +290,19 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if err != nil {
 		return nil, m, err
 	}
+	stopped := op.describeCreated(ctx)
 	var staysAway error
 	if away := op.predictReadOnly(ctx); len(away) > 0 {
 		reasons := groupByReason(away)
 		staysAway = newError(ErrMovedAway, reasons, "nothing was changed, and a failover would not make all topics "+
 			"writable:%s", bulletList(reasons))
 		m = op.leaveAlone(m, slices.Collect(maps.Keys(away))...)
-		if len(m.Topics) == 0 {
+		if len(m.Topics)+len(stopped) == 0 {
 			return nil, m, staysAway
 		}
 	}
 	promoted := op.findPromoted(m)
 	own := op.withoutEarlierStops(without(m, promoted))
-	stopped := op.describeCreated(ctx)
 	if o.ToKagami && rewind == nil { // it also moves topics that are stopped already
 		stopped = append(stopped, newReport(without(own, mirroredTopics(own)), nil).Topics...)
 	}
@@ -393,7 +397,7 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 		mayHaveTarget := m.Target != nil || m.Situation.Name == protection.StatusUnknown
 		awaited := isMoveTo(m.Target, moves[topic]) && mayHaveTarget && !op.ToKagami
 		switch {
-		case op.leftAlone[topic] && m.Cycle[topic].Has(cycle.Retired): // nobody expects it to become writable
+		case op.skipsRetired(topic):
 		case fences[topic] != "":
 			found[topic] = fmt.Sprintf("writes are fenced here (%s); start mirroring again. Only if that cluster "+
 				"is lost, delete the topic config %s, and do without the records that it has accepted since",

@@ -17,21 +17,32 @@ import (
 
 func (o Options) reclaims() bool { return o.ToKagami && o.AcceptDataLoss && o.At == nil }
 
-// reclaim makes the topics writable here that a stop or a return has left to another cluster.
-func (op *operation) reclaim(ctx context.Context) error {
+// findReclaimable returns the sorted topics of the operation that a stop or a return has left to another cluster.
+func (op *operation) findReclaimable(ctx context.Context) []string {
 	// Neither list is enough alone: the first needs the mirror's coordinator, and the second DESCRIBE_CONFIGS.
 	moved := op.selected.Cycle.In(cycle.Releasing, cycle.Stranded, cycle.OnTarget, cycle.Returned, cycle.Elsewhere)
 	moved = slices.AppendSeq(moved, maps.Keys(op.findMoves(ctx, topicNames(op.selected))))
+	slices.Sort(moved)
+	return slices.DeleteFunc(slices.Compact(moved), op.skipsRetired)
+}
+
+// reclaim makes those topics writable here.
+func (op *operation) reclaim(ctx context.Context) error {
+	moved := op.findReclaimable(ctx)
 	if len(moved) == 0 {
 		return nil
 	}
-	slices.Sort(moved)
 	_, err := op.dst.Target(ctx, messages.TargetRequest{
 		Action: messages.TargetReclaim,
 		Mirror: op.Mirror,
-		Topics: slices.Compact(moved),
+		Topics: moved,
 	})
 	return err
+}
+
+// skipsRetired reports whether a selected topic is retired, and nobody expects it to become writable.
+func (op *operation) skipsRetired(topic string) bool {
+	return op.leftAlone[topic] && op.selected.Cycle[topic].Has(cycle.Retired)
 }
 
 // createdAndReturned returns the selected topics that a return has moved away, and that are not in the mirror because
@@ -112,6 +123,6 @@ func (op *operation) withoutEarlierStops(m client.MirrorStatus) client.MirrorSta
 
 // describeMove says why a topic is read-only here, given the ID of the cluster to which it has moved.
 func describeMove(cluster string) string {
-	return "writing has moved to the target cluster " + cluster + ". Only if that cluster is lost, kagami failover " +
-		"--to kagami --accept-data-loss makes a topic writable here, without any record that the target has accepted"
+	return "writing has moved to the cluster " + cluster + ". Only if that cluster is lost, kagami failover " +
+		"--to kagami --accept-data-loss makes a topic writable here, without any record that it has accepted"
 }

@@ -59,3 +59,14 @@ func TestReclaimedTopicIsNotReportedWithTheJumpAndLossOfItsEarlierStop(t *testin
 		require.Equal(t, row.wantUnknown, report.Topics[0].Missing < 0, name)
 	}
 }
+
+func TestReclaimLeavesARetiredTopicOnTheTarget(t *testing.T) {
+	op := &operation{
+		selected:  client.MirrorStatus{Cycle: cycle.Positions{"t": {State: cycle.OnTarget, Facts: cycle.Retired}}},
+		leftAlone: map[string]bool{"t": true},
+	}
+	require.Empty(t, op.findReclaimable(t.Context()))
+
+	op.leftAlone = nil // the operator has selected nothing else
+	require.Equal(t, []string{"t"}, op.findReclaimable(t.Context()))
+}
