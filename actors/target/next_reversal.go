@@ -5,6 +5,7 @@ package target
 import (
 	"context"
 	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -26,12 +27,19 @@ func (s *Service) watchEnded(ctx context.Context) {
 		image := s.node.Store.Image()
 		down := map[string]bool{}
 		for _, m := range image.Mirrors() {
-			if t := image.Target(m.Name); t != nil && !t.Runs() && coordinatorOf(image, m.Name) == s.node.Node {
+			t := image.Target(m.Name)
+			if t != nil && coordinatorOf(image, m.Name) == s.node.Node && needsProbe(image, t) {
 				down[t.ID] = hasTopicsOnTarget(image, m.Name) && s.isTargetSilent(ctx, m.Name)
 			}
 		}
 		s.config.Targets.down.Store(&down)
 	}
+}
+
+// needsProbe reports whether a target has ended, or runs again only because topics were taken back from it. Others may
+// still be there.
+func needsProbe(image *metadata.Image, t *metadata.Target) bool {
+	return !t.Runs() || slices.ContainsFunc(image.TopicsOfMirror(t.Mirror), (*metadata.Topic).IsReclaimed)
 }
 
 func hasTopicsOnTarget(image *metadata.Image, mirror string) bool {

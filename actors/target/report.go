@@ -243,9 +243,7 @@ func (ts *Targets) AddToReport(
 		Problem:   h.Problem,
 		Stuck:     h.Stuck,
 	}
-	if t.Runs() {
-		r.TargetDown = t.DownSince != 0
-	} else if down := ts.down.Load(); down != nil {
+	if down := ts.down.Load(); down != nil && needsProbe(image, t) {
 		r.TargetDown = (*down)[t.ID]
 	}
 
@@ -271,6 +269,9 @@ func (ts *Targets) AddToReport(
 	}
 
 	r.Target.Stuck = slices.Compact(slices.Sorted(slices.Values(slices.Concat(r.Target.Stuck, r.Target.Adopting))))
+	r.Target.Stuck = slices.DeleteFunc(r.Target.Stuck, func(name string) bool {
+		return !awaitsHandover(t, image.Topic(name))
+	})
 	r.Findings = append(r.Findings, describeStages(image, t, r.Target.Problem)...)
 	r.Findings = append(r.Findings, r.Target.DescribeUsableCopy()...)
 	switch {
@@ -300,6 +301,15 @@ func (ts *Targets) AddToReport(
 			r.Findings = append(r.Findings, f)
 		}
 	}
+}
+
+// awaitsHandover is false for a topic that has moved to the target t, or has failed over to this cluster instead. local
+// may be nil.
+func awaitsHandover(t *metadata.Target, local *metadata.Topic) bool {
+	if local == nil {
+		return false
+	}
+	return local.IsMirrored() || (t.Moves(local) && !t.Topic(local).Stage.Ended())
 }
 
 // describeStages returns the findings about the topics that have left the feed, or are leaving it.

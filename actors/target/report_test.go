@@ -191,13 +191,17 @@ func TestReclaimedTopicIsNotCalledLockedOnATargetThatWasUnlocked(t *testing.T) {
 			metadata.ConfigRecord(messages.ResourceTopic, "t", messages.MirrorNameConfig, new("m.stopped")),
 			metadata.TopicStopRecord(id, messages.TopicStop{Reclaimed: true}),
 			metadata.TargetRecord(messages.Target{
-				Mirror: "m", ID: "1", Phase: messages.TargetFeeding, DownSince: 1,
+				Mirror: "m", ID: "1", Phase: messages.TargetFeeding,
 				Topics: []messages.TargetTopic{{Name: "t", Stage: stage, Taken: true}},
 			}),
 		})
 		require.NoError(t, err)
 		var r protection.Report
-		new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+		var targets Targets
+		targets.down.Store(&map[string]bool{"1": true})
+		targets.byID.Store("1", &heard{news: news{ID: "1", Status: feed.Status{Stuck: []string{"t"}}}})
+		targets.AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
+		require.Empty(t, r.Target.Stuck, "it waits for no handover")
 		require.Len(t, r.Findings, 1)
 		require.Equal(t, want, r.Findings[0].Kind)
 		require.True(t, r.TargetDown, "it is fed again, and the other topics may still have to be taken back")

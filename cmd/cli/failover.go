@@ -84,7 +84,7 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 			if o.ToKagami && m.Target.Fed() && !o.AcceptDataLoss {
 				printf(cmd.ErrOrStderr(), "The target would keep these topics locked until they are mirrored again.\n")
 			}
-			return report, errors.Join(err, printPreview(cmd, m, *latest))
+			return report, errors.Join(err, printPreview(cmd, m, o))
 		}
 		o.Confirm = func(p failover.Plan) error { return confirmFailover(cmd, o, p, confirm) }
 		return failover.Failover(ctx, dst, o)
@@ -104,7 +104,7 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 		return confirm(fmt.Sprintf("Stop mirroring %s, move %s to the quarantine and accept writes here?",
 			plural.Count(len(p.Topics), "topic"), plural.Count(countRemoved(p.Rewind), "record")))
 	}
-	if err := printPreview(cmd, p.Status, o.Latest); err != nil {
+	if err := printPreview(cmd, p.Status, o); err != nil {
 		return err
 	}
 	rollback := ""
@@ -133,7 +133,8 @@ func destination(m client.MirrorStatus, preposition string) string {
 
 // printPreview shows what a failover would lose, and the two sets of group offsets that it can use if
 // they differ.
-func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error {
+func printPreview(cmd *cobra.Command, m client.MirrorStatus, options failover.Options) error {
+	latest := options.Latest
 	var page strings.Builder
 	yes := isSet(cmd, "yes")
 	dryRun := isSet(cmd, "dry-run")
@@ -163,7 +164,7 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, latest bool) error 
 			"with the source.%s\n\n", chosen[true])
 	}
 	printWindowEnd(w, m, o.All)
-	if m.Target.IsStuck() && cmd.Flag("to").Value.String() != toKagami {
+	if m.Target.IsStuck() && !options.ToKagami {
 		printf(w, "Warning: %s\n", completeCommands(cmd, failover.DescribeStall(m)))
 	}
 	if m.Situation.Name == protection.SourceRefuses {

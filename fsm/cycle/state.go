@@ -144,7 +144,7 @@ const (
 	// SomeReturning means that the mirror has a return.
 	SomeReturning
 
-	// TargetDown means that no broker of the target responds.
+	// TargetDown means that no broker responds of a target that is no longer fed, or that was given up as lost.
 	TargetDown
 	// NeedsLogin means that a reversal would make the guest log in as the mirror's SASL user, who normally only reads.
 	NeedsLogin
