@@ -67,21 +67,22 @@ type Config struct {
 // Manager runs one actor for each mirror partition that this node leads. It is safe for concurrent
 // use.
 type Manager struct {
-	config       Config
-	principal    string // this node's principal, shown in the audit trail for state changes that no user requested
-	pid          *actor.PID
-	batcher      *actor.PID
-	dispatcher   actors.CrowdDispatcher // of the partition actors
-	handles      sync.Map               // messages.TopicPartition -> *Handle
-	image        atomic.Pointer[metadata.Image]
-	diskSlots    chan struct{}
-	searching    chan struct{} // has an element while [Manager.Witnesses] runs
-	incarnations atomic.Int64
-	workers      sync.WaitGroup
-	cancel       context.CancelFunc
-	closed       atomic.Bool
-	progress     atomic.Pointer[ProgressTable]
-	removed      sync.Map // topic -> mirror; see [Manager.TakeRemoved]
+	config          Config
+	principal       string // this node's principal, shown in the audit trail for state changes that no user requested
+	pid             *actor.PID
+	batcher         *actor.PID
+	dispatcher      actors.CrowdDispatcher // of the partition actors
+	handles         sync.Map               // messages.TopicPartition -> *Handle
+	image           atomic.Pointer[metadata.Image]
+	diskSlots       chan struct{}
+	truncationSlots chan struct{}
+	searching       chan struct{} // has an element while [Manager.Witnesses] runs
+	incarnations    atomic.Int64
+	workers         sync.WaitGroup
+	cancel          context.CancelFunc
+	closed          atomic.Bool
+	progress        atomic.Pointer[ProgressTable]
+	removed         sync.Map // topic -> mirror; see [Manager.TakeRemoved]
 }
 
 // Handle exposes the status of a partition actor to other goroutines.
@@ -137,10 +138,11 @@ func NewManager(ctx context.Context, config Config) *Manager {
 		config.DiskParallel = 256
 	}
 	ps := &Manager{
-		config:    config,
-		principal: fmt.Sprintf("User:node-%d", config.Node),
-		diskSlots: make(chan struct{}, config.DiskParallel),
-		searching: make(chan struct{}, 1),
+		config:          config,
+		principal:       fmt.Sprintf("User:node-%d", config.Node),
+		diskSlots:       make(chan struct{}, config.DiskParallel),
+		truncationSlots: make(chan struct{}, truncationsMax),
+		searching:       make(chan struct{}, 1),
 	}
 
 	ps.image.Store(metadata.EmptyImage())

@@ -87,7 +87,7 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 	restartAt := min(state.LogStart, shared.SourceStart)
 	invariant.Reached("partition.replaceLog.before")
 	var lost fetch.Truncation
-	err = w.withDiskSlot(ctx, func() (err error) {
+	err = w.withTruncationSlot(ctx, func() (err error) {
 		if from := max(shared.End, state.LogStart); from < state.End { // as after a promotion
 			lost, err = sink.Truncate(ctx, from, unsentRemoval(fed, from, shared.SourceEnd))
 		}
