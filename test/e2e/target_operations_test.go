@@ -154,6 +154,7 @@ func TestRestartsOfTheTargetsBrokersCanBeAwaited(t *testing.T) {
 
 	require.NoError(t, c.Stop(2))
 	w.awaitOutput("Repair the target", 1, "failover", "--dry-run")
+	require.NotContains(t, w.kagami(0, "failover", "--dry-run", "--to", "kagami"), "would not finish")
 	require.Regexp(t, "Warning: a failover would not finish.*Repair the target.*--to kagami",
 		w.kagami(1, "failover", "--yes", "--timeout", "10s"))
 	require.NoError(t, c.Restart(fix.ctx, 2))
