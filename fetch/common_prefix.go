@@ -82,6 +82,26 @@ func commonPrefix(ctx context.Context, source sourceLog, local LocalLog, limit i
 	return p, nil
 }
 
+// retainedLog is a local log together with the records that it retains below its log start.
+type retainedLog struct{ LocalLog }
+
+func (l retainedLog) State() LocalState {
+	state := l.LocalLog.State()
+	state.LogStart -= state.Retained
+	state.Retained = 0
+	return state
+}
+
+// retainedPrefixEnd returns the offset up to which the source has the retained records too, as it can after its own
+// failback. Their removal is no loss, because they are copied again. It returns 0 unless a batch proves that.
+func retainedPrefixEnd(ctx context.Context, source sourceLog, local LocalLog, limit int64) int64 {
+	prefix, err := commonPrefix(ctx, source, retainedLog{local}, limit)
+	if err != nil || !prefix.Proven {
+		return 0
+	}
+	return prefix.End
+}
+
 // prefixEndByEpochs returns the highest offset, at most endOffset, up to which the leader epochs of
 // both logs agree (KIP-279). It returns ErrUnsupported if either log cannot report its epochs. The
 // returned offset is then only an upper bound.

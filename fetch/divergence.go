@@ -162,10 +162,16 @@ func (pr *processor) resolveDivergence(
 		prefix.End = min(prefix.End, prefix.SourceStart)
 	}
 	if prefix.End < local.End {
-		pr.truncate(ctx, p, prefix.End,
-			fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); "+
+		why := messages.Removal{
+			Reason: messages.RemovalSourceDiverged,
+			Detail: fmt.Sprintf("the source's log diverges from the copy at offset %d (%s); "+
 				"the copy ends at %d, the source at %d",
-				prefix.End, symptom, local.End, prefix.SourceEnd))
+				prefix.End, symptom, local.End, prefix.SourceEnd),
+		}
+		if local.Retained > 0 && prefix.End < local.LogStart {
+			why.LostFrom = retainedPrefixEnd(requestCtx, pr.conn.sourceLog(p), p.sink, limit)
+		}
+		pr.truncate(ctx, p, prefix.End, why)
 		return
 	}
 	err = fmt.Errorf("%w: %s at %d, source has %d to %d",
@@ -200,14 +206,11 @@ func (pr *processor) forgetEpoch(ctx context.Context, p *partition, end int64) {
 
 // truncate removes the local records that diverge from the source. The partition fails instead if
 // the removal needs an operator's approval.
-func (pr *processor) truncate(ctx context.Context, p *partition, offset int64, detail string) {
-	truncation, err := p.sink.Truncate(ctx, offset, messages.Removal{
-		Reason: messages.RemovalSourceDiverged,
-		Detail: detail,
-	})
+func (pr *processor) truncate(ctx context.Context, p *partition, offset int64, why messages.Removal) {
+	truncation, err := p.sink.Truncate(ctx, offset, why)
 	if err != nil {
 		pr.handleSinkError(ctx, p, fmt.Errorf("truncate %s to %d: %w", p.tp, offset, err))
 		return
 	}
-	pr.reportTruncation(p, truncation, detail)
+	pr.reportTruncation(p, truncation, why.Detail)
 }

@@ -1,6 +1,7 @@
 package fetch_test
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -321,5 +322,46 @@ func TestTruncatesAfterTwoQuickElections(t *testing.T) {
 	for _, r := range fetchRequests(c.Seen(keyFetch)) {
 		require.Equal(t, int32(-1), r.ReplicaID)
 		require.Equal(t, int8(0), r.IsolationLevel)
+	}
+}
+
+// retainingSink has a log start of 22 until its truncation, and retains the records below.
+type retainingSink struct {
+	*memSink
+	removal atomic.Pointer[messages.Removal]
+}
+
+func (s *retainingSink) State() fetch.LocalState {
+	state := s.memSink.State()
+	if s.removal.Load() == nil {
+		state.LogStart = 22
+		state.Retained = 22
+	}
+	return state
+}
+
+func (s *retainingSink) Truncate(ctx context.Context, offset int64, why messages.Removal) (fetch.Truncation, error) {
+	s.removal.Store(&why)
+	return s.memSink.Truncate(ctx, offset, why)
+}
+
+func TestRetainedRecordsThatTheSourceHasAgainAreNoLoss(t *testing.T) {
+	for name, tc := range map[string]struct {
+		source       history
+		wantLostFrom int64
+	}{
+		"the same records": {sharedHistory(20).with(20, 27, 2, "new"), 20},
+		"other records":    {history{}.with(0, 20, 1, "other").with(20, 27, 2, "new"), 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := startStubWithTopic(t, 1, func(st *stub.State, _ *stub.Topic) { tc.source.replaceSourceLog(st) })
+			s := &retainingSink{memSink: sharedHistory(25).toSink(t)}
+			startMirroring(t, c, s.memSink, func(a *fetch.Assignment) {
+				anyEpoch(a)
+				a.Sink = s
+			})
+			require.Zero(t, waitEvent[fetch.Truncated](t, s.memSink).Truncation.From)
+			require.Equal(t, tc.wantLostFrom, s.removal.Load().LostFrom)
+		})
 	}
 }

@@ -59,6 +59,8 @@ type LocalState struct {
 	End           int64
 	LeaderEpoch   int32 // current leader epoch of the local partition
 	LatestEpoch   int32 // newest epoch in the log, NoEpoch when empty
+	// Retained counts the offsets below LogStart that the log still has, because their removal is delayed.
+	Retained int64
 }
 
 // Appended is the result of an append.

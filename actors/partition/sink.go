@@ -124,6 +124,7 @@ func (s *replicaSink) State() fetch.LocalState {
 		local.LogStart = st.End
 		local.LatestEpoch = messages.NoEpoch
 	}
+	local.Retained = local.LogStart - st.LogStart
 	return local
 }
 
