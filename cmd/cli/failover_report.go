@@ -299,10 +299,9 @@ func (r reportPage) remarks() (lines []string) {
 // steps says what to do now that the topics accept writes.
 func (r reportPage) steps() []string {
 	const keepAway = "Keep clients away from the old source. Records that it accepts from now on are not copied."
-	// See docs/how-to/failover.md#consumers-that-use-librdkafka. Every jump ends with a marker.
-	var caution string
-	if jumped, _ := describeJumps(r.Report); len(jumped) > 0 {
-		caution = " A librdkafka consumer that is closed before it has caught up can skip records."
+	var caution string // see docs/how-to/failover.md#consumers-that-use-librdkafka
+	if hasTransactions := len(r.Consistent)+len(r.Inconsistent) > 0; hasTransactions {
+		caution = " In a topic with transactions, a librdkafka consumer that closes with a backlog can skip records."
 	}
 	if address := escape.OneLine(r.Target); address != "" {
 		steps := []string{

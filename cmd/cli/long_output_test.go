@@ -111,14 +111,14 @@ func TestStatusSaysOnceThatTopicsHaveMoved(t *testing.T) {
 		"topic u: stopped here.\n", b.String())
 }
 
-func TestReportWarnsAboutLibrdkafkaOnlyAfterAnOffsetJump(t *testing.T) {
+func TestReportWarnsAboutLibrdkafkaOnlyWithTransactions(t *testing.T) {
 	for _, target := range []string{"", "c:9092"} {
 		page := reportPage{
 			Report: &failover.Report{Target: target, Topics: []failover.TopicReport{{Name: "t"}}}, conn: &connection{},
 		}
-		require.NotContains(t, fmt.Sprint(page.steps()), "librdkafka")
 		page.Topics[0].Jumps = map[int32]messages.OffsetJump{0: {}}
-		require.Contains(t, fmt.Sprint(page.steps()),
-			"A librdkafka consumer that is closed before it has caught up can skip records.")
+		require.NotContains(t, fmt.Sprint(page.steps()), "librdkafka")
+		page.Consistent = []string{"t"}
+		require.Contains(t, fmt.Sprint(page.steps()), "a librdkafka consumer that closes with a backlog can skip")
 	}
 }

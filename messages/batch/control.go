@@ -67,13 +67,14 @@ func endMarker(kind ControlType, producerID int64, producerEpoch int16, coordina
 	props.ProducerID = producerID
 	props.ProducerEpoch = producerEpoch
 	value := binary.BigEndian.AppendUint32([]byte{0, 0}, uint32(coordinatorEpoch))
-	return Append(nil, props, Record{Timestamp: millis, Key: controlKey(kind), Value: value})
+	return Append(nil, props, Record{Timestamp: millis, Key: controlKey(0, kind), Value: value})
 }
 
 // MirrorPIDReset builds KIP-1279's control batch that clears a partition's producer state at
-// failover. leaderEpoch is the new leader epoch that the failover assigned. The record value is:
+// failover. leaderEpoch is the new leader epoch that the failover assigned. The record is:
 //
-//	version int16 = 0 | source cluster ID compact string | tagged fields
+//	key:   version int16 = 1 | type int16 = 7
+//	value: version int16 = 0 | source cluster ID compact string | tagged fields
 func MirrorPIDReset(leaderEpoch int32, millis int64, sourceClusterID string) []byte {
 	props := Plain()
 	props.LeaderEpoch = leaderEpoch
@@ -84,11 +85,18 @@ func appendPIDReset(dst []byte, props Props, millis int64, sourceClusterID strin
 	props.Attributes = AttrControl
 	value := binary.AppendUvarint([]byte{0, 0}, uint64(len(sourceClusterID)+1))
 	value = append(append(value, sourceClusterID...), 0)
-	return Append(dst, props, Record{Timestamp: millis, Key: controlKey(ControlMirrorPIDReset), Value: value})
+	key := controlKey(pidResetKeyVersion, ControlMirrorPIDReset)
+	return Append(dst, props, Record{Timestamp: millis, Key: key, Value: value})
 }
 
-func controlKey(kind ControlType) []byte {
-	return binary.BigEndian.AppendUint16([]byte{0, 0}, uint16(kind))
+// pidResetKeyVersion differs from the KIP's 0, so that librdkafka drops the marker when it parses a response. It would
+// otherwise queue the marker, and a consumer that closes would commit past it, and so past the records that it has only
+// prefetched. Logs have markers of both versions. Transaction markers must keep version 0, because librdkafka needs to
+// see where an aborted transaction ends.
+const pidResetKeyVersion = 1
+
+func controlKey(version uint16, kind ControlType) []byte {
+	return binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, version), uint16(kind))
 }
 
 // ParseControl decodes the record of a control batch. It accepts unknown versions and types. The

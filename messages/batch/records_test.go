@@ -163,13 +163,21 @@ func TestMirrorPIDResetEncoding(t *testing.T) {
 	require.Equal(t, []any{int64(-1), int16(-1), int32(-1), int32(12), int64(4711), int64(4711), int32(1)},
 		[]any{h.ProducerID, h.ProducerEpoch, h.BaseSequence, h.LeaderEpoch, h.BaseTimestamp, h.MaxTimestamp, h.Records})
 	rs := decodeAllRecords(t, b)
-	require.Equal(t, "00000007", hex.EncodeToString(rs[0].Key))
+	require.Equal(t, "00010007", hex.EncodeToString(rs[0].Key))
 	require.Equal(t, strings.ReplaceAll("00 00 17 6c 42 71 31 32 6a 59 5a 52 70 2d 39 77 46 33 4d 39 4d 50 6f 70 67 00",
 		" ", ""), hex.EncodeToString(rs[0].Value))
 	c, err := ParseControl(b)
 	require.NoError(t, err)
 	require.Equal(t, ControlMirrorPIDReset, c.Type)
 	require.Equal(t, int32(-1), c.CoordinatorEpoch)
+}
+
+func TestMirrorPIDResetIsReadWithTheKIPsKey(t *testing.T) {
+	props := Plain()
+	props.Attributes = AttrControl
+	c, err := ParseControl(Append(nil, props, Record{Key: []byte{0, 0, 0, 7}, Value: []byte{0, 0, 1, 0}}))
+	require.NoError(t, err)
+	require.Equal(t, ControlMirrorPIDReset, c.Type)
 }
 
 func TestTransactionMarkersRoundTrip(t *testing.T) {

@@ -29,7 +29,13 @@ and both before and after the first new record. A result holds in all of those e
 
 - **continues**: The application gets each remaining record and each new one once, in order.
 - **gets the marker**: It also gets the failover's MIRROR_PID_RESET as a record, once in each partition. The key is the
-  four bytes 0, 0, 0, 7. The same happens to a group that has no offset in a partition and starts at its beginning.
+  four bytes 0, 1, 0, 7. The same happens to a group that has no offset in a partition and starts at its beginning.
+
+Each client also closes with a backlog before the marker, with its default settings for commits, and skips no record.
+librdkafka [would skip the backlog](../how-to/failover.md#consumers-that-use-librdkafka) if it knew the version of the
+marker's key. Because it does not, its position stays before the jump until the first new record, and a program that
+waits for its position to reach the end offset waits too. A group that was behind therefore keeps its committed offset
+before the jump until then, like those of sarama and franz-go. Kafka's own tools show that as lag.
 
 | Client | Version | Caught-up group | Group that is behind |
 | --- | --- | --- | --- |
@@ -58,6 +64,7 @@ func TestClientsCrossTheOffsetJump(t *testing.T) {
 		t.Run(home, func(t *testing.T) {
 			j := &jumpRun{fixture: newClusterFixture(t, ClusterOptions{}), topic: "jump-" + home, clients: clients}
 			j.failOver(home == "target")
+			j.closeWithBacklog()
 			tables = append(tables, j.resume())
 		})
 	}
@@ -108,9 +115,13 @@ func (j *jumpRun) failOver(toTarget bool) {
 			jumpRolledCaughtUp, jumpRolledBehind)
 	}
 	starts := []int64{jumpCopied, jumpCopied - 1, jumpCopied, jumpCopied - 1, jumpCopied}
-	var offsets kadm.Offsets
+	var offsets, beginnings kadm.Offsets
 	for p, at := range starts {
 		offsets.Add(kadm.Offset{Topic: j.topic, Partition: int32(p), At: at, Metadata: "of the application"})
+		beginnings.Add(kadm.Offset{Topic: j.topic, Partition: int32(p)})
+	}
+	for _, c := range j.clients {
+		require.NoError(j.t, j.a.Admin.CommitAllOffsets(j.ctx, j.group(c, "backlog"), beginnings))
 	}
 	for _, phase := range jumpPhases {
 		j.setShareOffsets(j.a, j.shareGroup(phase), j.topic, starts...)
@@ -173,6 +184,30 @@ func (j *jumpRun) checkNamesAffectedGroups(w *fedTarget) {
 		"group "+j.topic+"-kafka-python-2.0.2-source: the client IDs show kafka-python before 2.0.6,")
 	for _, m := range running {
 		require.NoError(j.t, m.close())
+	}
+}
+
+// closeWithBacklog lets each client close when it has fetched the marker, but has not delivered the records before it.
+func (j *jumpRun) closeWithBacklog() {
+	for _, c := range j.clients {
+		group := j.group(c, "backlog")
+		read := c.job(j.ctx, j.t, "peek", "bootstrap="+j.address, "name="+group, "group="+group, "topic="+j.topic)
+		require.NotEmpty(j.t, read, group)
+		next := map[int32]int64{}
+		for _, line := range read {
+			var partition int32
+			var offset int64
+			_, err := fmt.Sscanf(line, "read %d %d", &partition, &offset)
+			require.NoError(j.t, err, line)
+			require.Zero(j.t, offset, "%s has read %v", group, read)
+			next[partition] = offset + 1
+		}
+		committed, err := j.home.Admin.FetchOffsets(j.ctx, group)
+		require.NoError(j.t, err)
+		require.Len(j.t, committed[j.topic], jumpPartitions)
+		for p, o := range committed[j.topic] {
+			require.LessOrEqual(j.t, o.At, next[p], "%s has skipped records of partition %d", group, p)
+		}
 	}
 }
 

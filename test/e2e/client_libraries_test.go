@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -101,7 +102,7 @@ func nodeClients(t *testing.T, dir string) []matrixClient {
 	}}
 }
 
-// pythonClients installs versions of kafka-python below dir. They can only run group members.
+// pythonClients installs versions of kafka-python below dir. They can only consume.
 func pythonClients(t *testing.T, dir string, versions ...string) (clients []matrixClient) {
 	t.Helper()
 	kafka.RequireProgram(t, "python3")
@@ -112,13 +113,13 @@ func pythonClients(t *testing.T, dir string, versions ...string) (clients []matr
 		installed := filepath.Join(dir, version)
 		runIn(ctx, t, dir, "pip3", "install", "--quiet", "--no-deps", "--target", installed,
 			"kafka-python=="+version, "six==1.17.0")
-		clients = append(clients, matrixClient{name: "kafka-python", version: version,
+		command := []string{
+			"env", "PYTHONPATH=" + installed, "python3", filepath.Join(clientDir(t, "python"), "main.py"),
+		}
+		clients = append(clients, matrixClient{name: "kafka-python", version: version, job: jobRunner(command...),
 			members: func(t *testing.T, args ...string) *membership {
 				t.Helper()
-				return startMemberProcess(t, append([]string{
-					"env", "PYTHONPATH=" + installed, "python3",
-					filepath.Join(clientDir(t, "python"), "main.py"), "members",
-				}, args...)...)
+				return startMemberProcess(t, slices.Concat(command, []string{"members"}, args)...)
 			}})
 	}
 	return clients
@@ -186,11 +187,17 @@ func kcatClients(t *testing.T, _ string) []matrixClient {
 // kcatHeader is the header of all records, because kcat cannot set headers per record.
 const kcatHeader = "n=all"
 
-// kcatJob implements the produce job with kcat.
+// kcatJob implements the produce and peek jobs with kcat.
 func kcatJob(ctx context.Context, t *testing.T, job string, args ...string) []string {
 	t.Helper()
-	require.Equal(t, "produce", job)
 	s := settings(args...)
+	if job == "peek" {
+		res, err := kafka.Kcat(ctx, nil, "-b", s["bootstrap"], "-q", "-c", "1", "-f", `read %p %o\n`,
+			"-G", s["group"], s["topic"])
+		require.NoError(t, err)
+		return res.Lines()
+	}
+	require.Equal(t, "produce", job)
 	from := 0
 	count := 0
 	_, err := fmt.Sscan(s["count"], &count)

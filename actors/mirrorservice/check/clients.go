@@ -20,7 +20,7 @@ var markerLibraries = []struct {
 }{
 	{
 		"kafka-go", regexp.MustCompile(`\(github\.com/segmentio/kafka-go\)$`),
-		"Let the application skip a message whose key is the four bytes 0, 0, 0, 7.",
+		"Let the application skip a message whose key is the four bytes 0, 1, 0, 7.",
 	},
 	{
 		"kafka-python before 2.0.6", regexp.MustCompile(`^kafka-python-([01]\.[0-9.]+|2\.0\.[0-5])$`),

@@ -30,6 +30,9 @@ import (
 // and "classic" and "consumer" consume TOPIC in the group TOPIC-NAME with that protocol. After an
 // error, each application retries with the same client instance.
 //
+// "peek" takes group. With the library's default settings for commits, it reads one record, or at most one of each
+// partition, and closes the consumer. It prints "read PARTITION OFFSET" for each record.
+//
 // "admin" takes records, group and phase (make or remove). It prints "did STEP DETAIL..." for each
 // step, or "lacks STEP" if the library does not support it.
 type job struct {

@@ -22,15 +22,21 @@ type client struct {
 	produce  func(context.Context, *job) error
 	transact func(context.Context, *job) error
 	member   func(ctx context.Context, j *job, name string) error // consumes until ctx ends, then leaves the group
+	peek     func(context.Context, *job) error
 	admin    func(context.Context, *job) error
 	role     func(ctx context.Context, j *job, role string) (step, error)
 }
 
 var clients = map[string]client{
-	"franz-go": {"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzAdmin, franzRole},
-	"sarama":   {"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaAdmin, saramaRole},
+	"franz-go": {
+		"github.com/twmb/franz-go", franzProduce, franzTransact, franzMember, franzPeek, franzAdmin, franzRole,
+	},
+	"sarama": {
+		"github.com/IBM/sarama", saramaProduce, saramaTransact, saramaMember, saramaPeek, saramaAdmin, saramaRole,
+	},
 	"segmentio": {
-		"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioAdmin, segmentioRole,
+		"github.com/segmentio/kafka-go", segmentioProduce, nil, segmentioMember, segmentioPeek, segmentioAdmin,
+		segmentioRole,
 	},
 }
 
@@ -62,7 +68,7 @@ func run(ctx context.Context, args []string) error {
 		c.member = c.runRole
 	}
 	do := map[string]func(context.Context, *job) error{
-		"produce": c.produce, "transact": c.transact, "admin": c.admin,
+		"produce": c.produce, "transact": c.transact, "peek": c.peek, "admin": c.admin,
 		"members": func(ctx context.Context, j *job) error { return members(ctx, j, c.member) },
 	}[args[1]]
 	if do == nil {

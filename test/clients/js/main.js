@@ -167,6 +167,20 @@ async function members(job) {
   await Promise.all([...consumers.keys()].map(leave))
 }
 
+async function peek(job) {
+  const consumer = client(job).consumer({ groupId: job.group })
+  await consumer.connect()
+  await consumer.subscribe({ topics: [job.topic] })
+  await new Promise((resolve) => consumer.run({
+    eachMessage: async ({ partition, message, pause }) => {
+      emit('read', partition, message.offset)
+      pause()
+      resolve()
+    }
+  }))
+  await consumer.disconnect()
+}
+
 async function admin(job) {
   const kafka = client(job)
   const adm = kafka.admin()
@@ -214,7 +228,7 @@ async function main() {
     return
   }
   const job = Object.fromEntries(args.map((arg) => [arg.slice(0, arg.indexOf('=')), arg.slice(arg.indexOf('=') + 1)]))
-  await { produce, transact, members, admin }[kind](job)
+  await { produce, transact, members, peek, admin }[kind](job)
 }
 
 main().catch(fail)

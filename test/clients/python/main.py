@@ -1,8 +1,8 @@
 """Runs one job with kafka-python for the client tests in test/e2e:
 
-    python3 main.py members key=value...
+    python3 main.py members|peek key=value...
 
-../golang/job.go specifies the job and its output. The members keep the library's default client ID.
+../golang/job.go specifies the jobs and their output. The members keep the library's default client ID.
 """
 import sys
 import threading
@@ -26,8 +26,18 @@ def member(job, name, leaving):
     print("left", name, flush=True)
 
 
+def peek(job):
+    consumer = KafkaConsumer(job["topic"], bootstrap_servers=job["bootstrap"].split(","), group_id=job["group"])
+    record = next(consumer)
+    print("read", record.partition, record.offset)
+    consumer.close()
+
+
 def main():
     job = dict(arg.split("=", 1) for arg in sys.argv[2:])
+    if sys.argv[1] == "peek":
+        peek(job)
+        return
     leaving = {}
     for line in sys.stdin:
         what, name = line.split()

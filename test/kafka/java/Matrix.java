@@ -59,6 +59,7 @@ public final class Matrix {
             case "produce" -> produce(job);
             case "transact" -> transact(job);
             case "members" -> members(job);
+            case "peek" -> peek(job);
             case "admin" -> admin(job);
             case "throttle" -> throttle(job);
             default -> throw new IllegalArgumentException("unknown job: " + args[0]);
@@ -219,6 +220,13 @@ public final class Matrix {
     private static long longest(Map<MetricName, ? extends Metric> metrics, String name) {
         return metrics.entrySet().stream().filter(e -> e.getKey().name().equals(name))
             .mapToLong(e -> ((Double) e.getValue().metricValue()).longValue()).max().orElse(-1);
+    }
+
+    private static void peek(Map<String, String> job) {
+        try (KafkaConsumer<String, String> consumer = consumer(job, "group.id", job.get("group"), "max.poll.records", "1")) {
+            consumer.subscribe(List.of(job.get("topic")));
+            consumer.poll(Duration.ofMinutes(1)).forEach(r -> say("read", r.partition(), r.offset()));
+        }
     }
 
     private static void members(Map<String, String> job) throws IOException {
