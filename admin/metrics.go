@@ -95,8 +95,12 @@ const (
 
 // stateMetric counts the partitions in one state.
 func stateMetric(name string, state messages.State) metric {
+	help := "Mirror partitions led by this node in state " + state.String() + "."
+	if state == messages.StateFailed {
+		help += " Those of an ordinary deletion on the source do not count."
+	}
 	return metric{
-		name: manager + name, help: "Mirror partitions led by this node in state " + state.String() + ".",
+		name: manager + name, help: help,
 		kind:   prometheus.GaugeValue,
 		values: func(s *Sample, add func(float64, ...string)) { add(float64(s.States[state])) },
 	}

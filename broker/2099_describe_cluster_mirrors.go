@@ -196,6 +196,7 @@ func partitionDetail(p protection.MirrorPartition) wire.DescribeClusterMirrorsRe
 	d.TargetLag = p.Protection.TargetLag
 	d.TargetDelayMs = p.Protection.TargetDelay.Milliseconds()
 	d.CompleteAtMs = p.Protection.CompleteAt
+	d.DeletedAtMs = p.Protection.DeletedAt
 	d.Transactional = p.Protection.Transactional
 	if stop := p.State.StopRecord(); stop != nil {
 		d.CompleteAtMs = stop.CompleteAt

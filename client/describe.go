@@ -283,7 +283,7 @@ func toDescribedPartition(
 			Level: protection.Level(p.Protection), Reason: p.ProtectionReason,
 			Lag: protection.AddLags(p.Lag, p.TargetLag), RPO: durationOrUnknown(p.RpoMs),
 			TargetLag: p.TargetLag, TargetDelay: time.Duration(p.TargetDelayMs) * time.Millisecond, Damaged: p.Damaged,
-			Replacement: protection.Replacement(p.Replacement),
+			Replacement: protection.Replacement(p.Replacement), DeletedAt: p.DeletedAtMs,
 		},
 	}
 	out.Jump = messages.OffsetJump{From: p.JumpFrom, To: p.JumpTo}

@@ -22,7 +22,8 @@ var ErrNoMirrors = errors.New("the cluster has no mirror that this user may desc
 	"create one with kagami server --mirror-from, kagami apply or kagami mirror create")
 
 // Exposure says what a topic or a mirror would lose if its source failed now. The lag and the RPO
-// leave out partitions that have already failed over.
+// leave out partitions that have already failed over. Those of a mirror also leave out the topics that the source has
+// deleted, unless it has no others.
 type Exposure struct {
 	Status protection.Level `json:"status"`
 	Reason string           `json:"reason,omitempty"` // why the status is "catching up" or "at risk"
@@ -50,6 +51,8 @@ type TopicStatus struct {
 	Name string `json:"topic"`
 	// State says where the topic's writes belong. It is empty while the mirror's coordinator does not respond.
 	State cycle.State `json:"state,omitempty"`
+	// DeletedAt is when the source deleted the topic, if the figures of the mirror leave it out for that reason.
+	DeletedAt time.Time `json:"deletedAt,omitzero"`
 	Exposure
 }
 
@@ -119,6 +122,14 @@ func (m MirrorStatus) HasPendingChecks() bool {
 // IsSuspended reports whether the partition is paused or held, so that waiting does not make it catch up.
 func (p DescribedPartition) IsSuspended() bool {
 	return p.State == messages.StatePaused.String() || p.Hold != ""
+}
+
+// DeletedAt returns [protection.Partition].DeletedAt as a time, which is zero unless the topic has been deleted.
+func (p DescribedPartition) DeletedAt() time.Time {
+	if !p.Protection.IsDeleted() {
+		return time.Time{}
+	}
+	return time.UnixMilli(p.Protection.DeletedAt).UTC()
 }
 
 // Uncounted returns the sorted topics of m that have been stopped and no longer count against the mirror's protection,
@@ -279,7 +290,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	}
 	m.Findings = append(m.Findings, findReplaced(d.Partitions, topics)...)
 	var total protection.Summary
-	var lastKnownLag int64
+	var lastKnownLag, deletedLag int64
 	reported := 0
 	m.Details = slices.Grow(m.Details, len(d.Partitions))
 	for rest := d.Partitions; len(rest) > 0; reported++ {
@@ -301,12 +312,17 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 			sum.AddTopic(report, partitions[0].Topic)
 			name := partitions[0].Topic
 			m.Topics = append(m.Topics, TopicStatus{
-				Name:     name,
-				State:    m.Cycle[name].State,
-				Exposure: exposure(sum, lag),
+				Name:      name,
+				State:     m.Cycle[name].State,
+				Exposure:  exposure(sum, lag),
+				DeletedAt: partitions[0].DeletedAt(),
 			})
 			m.Details = append(m.Details, partitions...)
-			lastKnownLag += lag
+			if sum.HasOnlyDeleted() {
+				deletedLag += lag
+			} else {
+				lastKnownLag += lag
+			}
 		} else {
 			m.Suspended = append(m.Suspended, slices.DeleteFunc(slices.Clone(partitions),
 				func(p DescribedPartition) bool { return !p.IsSuspended() })...)
@@ -316,10 +332,12 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	m.OtherTopics = reported - len(m.Topics)
 	if missing := int(l.TopicCount) - reported; missing > 0 {
 		total.Merge(protection.Summary{
-			Risk:        "no node reported " + plural.Count(missing, "topic"),
-			UnknownLags: 1,
-			UnknownRPOs: 1,
+			Risk:    "no node reported " + plural.Count(missing, "topic"),
+			Figures: protection.Figures{UnknownLags: 1, UnknownRPOs: 1},
 		})
+	}
+	if total.HasOnlyDeleted() {
+		lastKnownLag = deletedLag
 	}
 	total.AddMirror(report)
 	m.PointsUnknown = total.Transactional && (report == nil || report.PointsUnknown)

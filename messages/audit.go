@@ -132,6 +132,8 @@ type AuditChange struct {
 	Partitions int32 `json:"partitions,omitempty"`
 	// Moves means that a stop makes the topic writable on the target instead of this cluster.
 	Moves bool `json:"moves,omitempty"`
+	// WasDeleted means that a stop is that of a topic whose [SourceDeletion] is settled.
+	WasDeleted bool `json:"wasDeleted,omitempty"`
 	// OfReturn tells the handover of a return from that of the standing target.
 	OfReturn bool `json:"ofReturn,omitempty"`
 	// LogStart is the log start offset that a partition had on a former source when it was compared.

@@ -222,9 +222,11 @@ type StartUpdate struct {
 	// OffsetsCopied identifies the start since which group offsets have been copied. It is ignored if
 	// the topic has been started again.
 	OffsetsCopied int64
-	// Check replaces the stored result, if the topic is the one that was created at the metadata offset CreatedAt.
-	Check     *LogStartCheck `json:",omitempty"`
-	CreatedAt int64          `json:",omitempty"`
+	// Check and Deletion replace the stored values, if the topic is the one that was created at the metadata offset
+	// CreatedAt.
+	Check     *LogStartCheck  `json:",omitempty"`
+	Deletion  *SourceDeletion `json:",omitempty"`
+	CreatedAt int64           `json:",omitempty"`
 }
 
 // BumpLeaderEpochs sets each partition's leader epoch to max(MinLeaderEpoch, current) + 1. The

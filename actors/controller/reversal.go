@@ -162,6 +162,7 @@ func (p *reversalPlanner) mirrorReturned(c messages.MirrorReturned) error {
 		start.Forced = true
 		start.AfterReturn = true
 		start.Reversal = nil
+		start.Deletion = messages.SourceDeletion{}
 		start.SourceID = new(returned.Topic(t).TargetID)
 		start.OffsetsPending = p.img.Offset()
 		p.setStart(t.ID, start)

@@ -134,6 +134,7 @@ func (p *startPlanner) storeStart(id messages.TopicID, requested messages.Mirror
 	}
 	start.Forced = c.Force
 	start.AfterReturn = false
+	start.Deletion = messages.SourceDeletion{}
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}
@@ -171,6 +172,9 @@ func (p *startPlanner) updateTopicStarts(c messages.UpdateTopicStarts) {
 		}
 		if u.Check != nil && u.CreatedAt == t.CreatedAt {
 			start.Check = *u.Check
+		}
+		if u.Deletion != nil && u.CreatedAt == t.CreatedAt {
+			start.Deletion = *u.Deletion
 		}
 		if start.OffsetsPending == u.OffsetsCopied {
 			start.OffsetsPending = 0

@@ -40,8 +40,9 @@ type refresher struct {
 	who        messages.Requester
 	loops      []string // topics that the source may itself be mirroring, which would form a loop
 	findings   *syncrun.Findings
-	previous   *SourceView     // result of the last successful refresh, or nil
-	listing    *source.Listing // from the rounds; nil if this node has none
+	previous   *SourceView           // result of the last successful refresh, or nil
+	listing    *source.Listing       // from the rounds; nil if this node has none
+	rounds     func() *source.Rounds // returns nil if this node has none
 	log        *zap.Logger
 }
 
@@ -82,6 +83,7 @@ func (r refresher) run(ctx context.Context) refreshResult {
 	}
 	outcome := r.executePlan(ctx, plan)
 	if in.Coordinator {
+		r.storeDeletions(ctx, local.PlanDeletions(in, r.rounds(), r.clock.Now()))
 		after := r.host.Image()
 		r.closeStartPosition(ctx, image)
 		r.storeBrokers(ctx, view)
@@ -254,6 +256,14 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 			messages.StartMirrorTopics{Mirror: r.mirror, Topics: part, CreateOnly: true}), outcome.StartRefused)
 	}
 	return outcome
+}
+
+func (r refresher) storeDeletions(ctx context.Context, updates []messages.StartUpdate) {
+	for part := range syncrun.Chunks(updates, configChunkSize, nil) {
+		r.log.Info("recording which topics the source has deleted", zap.Int("count", len(part)),
+			topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
+		r.submit(ctx, "record deleted topics", messages.UpdateTopicStarts{Topics: part})
+	}
 }
 
 func topicName(t messages.MirrorTopic) string { return t.Name }

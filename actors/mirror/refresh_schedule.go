@@ -75,6 +75,7 @@ func (m *mirrorActor) newRefresher(reason string) refresher {
 		log:    m.log.With(zap.String("refresh", reason)), loops: m.loopSuspects(), findings: &m.handle.shared.Findings,
 		previous: m.handle.view.Load(),
 		listing:  m.handle.rounds.listing.Load(),
+		rounds:   m.handle.rounds.Latest,
 		who:      m.requester(),
 	}
 }

@@ -116,6 +116,14 @@ func rateLog(
 		p.Level = protection.CatchingUp
 		p.Reason = "mirroring is starting"
 	}
+	if t.Start.Deletion.IsSettled() {
+		p.DeletedAt = t.Start.Deletion.At
+	}
+	if p.IsDeleted() && t.Desired == messages.DesiredActive && !p.Damaged {
+		// The coordinator's finding says whether the deletion is a risk.
+		p.Level = protection.Protected
+		p.Reason = ""
+	}
 	return p
 }
 

@@ -58,7 +58,7 @@ func (n *Node) MirrorHealth() map[string]MirrorHealth {
 		if h.Lag >= 0 {
 			m.Current = m.Current + 1
 			m.Lag = m.Lag + h.Lag
-		} else if p.Status().Desired == messages.DesiredActive {
+		} else if p.Status().Desired == messages.DesiredActive && p.Status().Hold != messages.HoldTopicMissing {
 			m.Unknown++
 		}
 		if h.Stalled {

@@ -1,9 +1,12 @@
 package mirrorservice
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"kagami/actors/mirror"
+	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/messages"
 )
@@ -23,6 +26,7 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 	ahead := max(0, request.SentAt-now.UnixMilli()) // a coordinator's clock must not shrink the window
 	response := make(mirror.CoverResponse, len(request.Partitions))
 	outdated := false
+	limits := n.ProtectionLimits()
 	for i, p := range request.Partitions {
 		h := n.Partitions.Get(p.TopicPartition)
 		if h == nil || h.Mirror != request.Mirror {
@@ -49,9 +53,21 @@ func (n *Node) cover(_ context.Context, request mirror.CoverRequest) (mirror.Cov
 			FirstCopy: h.Status().State != messages.StateUnknown &&
 				(progress.CompleteAt == 0 || progress.CopyStartedAt != 0),
 		}
+		if state != messages.StateUnknown {
+			response[i].WithinLimitsUntil = withinLimitsUntil(progress, limits, now).UnixMilli()
+		}
 	}
 	if outdated {
 		n.Mirrors.Client().Refresh(request.Mirror, "new source leader")
 	}
 	return response, nil
+}
+
+// withinLimitsUntil returns when a copy that gets no further records exceeds the limits. The result can be in the past.
+func withinLimitsUntil(p messages.Progress, limits protection.Limits, now time.Time) time.Time {
+	since := time.UnixMilli(cmp.Or(p.CoveredAt, p.CopyStartedAt, now.UnixMilli()))
+	if p.Lag() > limits.Lag {
+		return since
+	}
+	return since.Add(limits.RPO)
 }

@@ -37,7 +37,7 @@ type Health struct {
 	// fetch.StaleAfter.
 	Stale bool
 	// Stalled means that the partition should be mirroring, is not known to be caught
-	// up, and has not grown for a minute.
+	// up, and has not grown for a minute. A partition whose topic the source no longer lists has nothing to copy.
 	Stalled bool
 	// CompactionRisk means that the source may have compacted away tombstones or transaction
 	// markers before they were mirrored (see messages.CompactionRiskWarning).
@@ -60,6 +60,7 @@ type Health struct {
 	fetchFailed   bool  // the latest fetch failed
 	leaderChange  bool  // the latest fetch failed as it does while a broker restarts
 	diskLow       bool  // the latest fetched records found no disk space
+	topicMissing  bool  // the partition is held, because the source no longer lists its topic
 	shortfall     *fetch.ISRShortfall
 }
 
@@ -101,7 +102,11 @@ func (h Health) Protection(limits protection.Limits) protection.Partition {
 		p.RPO = h.RPO
 	}
 
+	// The mirror's coordinator judges a deletion within a round. Until then, an ordinary one must raise no alarm.
+	awaitsVerdict := h.topicMissing && h.desired == messages.DesiredActive && !h.Damaged
 	switch {
+	case awaitsVerdict && h.coveredAt != 0 && h.RPO <= limits.RPO:
+		p.Level = protection.Protected
 	case h.state == messages.StateFailed:
 		p.Reason = "FAILED: " + h.Cause
 	case h.desired == messages.DesiredStopped:
@@ -203,7 +208,8 @@ func assessHealth(st Status, lag fetch.LagSnapshot, end int64, now time.Time) He
 		h.RPO = age(cmp.Or(p.CoveredAt, p.CopyStartedAt))
 	}
 
-	h.Stalled = st.Desired == messages.DesiredActive &&
+	h.topicMissing = st.State == messages.StateFailed && st.Hold == messages.HoldTopicMissing
+	h.Stalled = st.Desired == messages.DesiredActive && !h.topicMissing &&
 		min(now.Sub(st.DesiredSince), now.Sub(lag.AdvancedAt)) >= stalledAfter
 	switch {
 	case h.fetchFailed:

@@ -123,6 +123,7 @@ func localTopic(t *metadata.Topic) feed.LocalTopic {
 		SourceID:       t.SourceID(),
 		StartOffsets:   t.StartOffsets(),
 		Mirrored:       t.IsMirrored(),
+		Deleted:        t.Start.Deletion.IsSettled(),
 		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "",
 		OffsetsPending: t.Start.OffsetsPending != 0,
 		Retired:        t.Stop.Retired,

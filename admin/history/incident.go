@@ -151,6 +151,7 @@ type folding struct {
 	fates     []messages.RemovedRecords // of quarantine entries
 
 	stopped      int      // topics that the request told to stop
+	deleted      []string // those of them that the source had deleted
 	lossless     int      // those of them for which a switchover has found nothing missing
 	reclaimed    int      // topics that it has taken back from a cluster that may have accepted writes
 	goalsLeft    int      // see [goals]
@@ -196,7 +197,7 @@ func (f *folding) add(e Event, aftereffect bool) {
 		f.states[tp] = ""
 	}
 	if e.Kind == KindTransition && e.To == messages.StateStopped.String() {
-		f.loss.Add(*cmp.Or(e.progress, &messages.Progress{}))
+		f.loss.Add(*cmp.Or(e.progress, &messages.Progress{}), slices.Contains(f.deleted, e.Topic))
 	}
 	if e.Failed() {
 		// Without the partition's name, equal errors share a line.

@@ -15,6 +15,9 @@ import (
 type Loss struct {
 	Partitions int   `json:"partitions"`
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
+	// Deleted counts the partitions of topics that the source had deleted earlier. Records, Unbounded, CompleteAt and
+	// WindowMillis leave them out, unless there are no others.
+	Deleted int `json:"deletedPartitions,omitempty"`
 	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made
 	// unreadable.
 	Records    int64 `json:"records"`
@@ -32,14 +35,17 @@ type Loss struct {
 	Inconsistent int   `json:"inconsistentPartitions"`
 }
 
-// Add adds a STOPPED partition.
-func (l *Loss) Add(p messages.Progress) {
+// Add adds a STOPPED partition. deleted means that the source had deleted its topic.
+func (l *Loss) Add(p messages.Progress, deleted bool) {
 	one := Loss{
 		Partitions: 1,
 		StoppedAt:  p.StoppedAt,
 		Records:    max(0, p.Lag()),
 		RolledBack: max(0, p.RolledBack),
 		PointAt:    max(0, p.PointAt),
+	}
+	if deleted {
+		one.Deleted = 1
 	}
 	if p.PointAt > 0 {
 		one.Consistent = 1
@@ -58,7 +64,14 @@ func (l *Loss) Add(p messages.Progress) {
 
 // Merge adds the partitions of other.
 func (l *Loss) Merge(other Loss) {
+	if other.Partitions > other.Deleted {
+		l.forgetDeleted()
+	}
+	if l.Partitions > l.Deleted {
+		other.forgetDeleted()
+	}
 	l.Partitions = l.Partitions + other.Partitions
+	l.Deleted += other.Deleted
 	l.Records = l.Records + other.Records
 	l.Unbounded = l.Unbounded + other.Unbounded
 	l.RolledBack += other.RolledBack
@@ -68,6 +81,16 @@ func (l *Loss) Merge(other Loss) {
 	l.WindowMillis = max(l.WindowMillis, other.WindowMillis)
 	l.CompleteAt = protection.Earliest(l.CompleteAt, other.CompleteAt)
 	l.PointAt = protection.Earliest(l.PointAt, other.PointAt)
+}
+
+// forgetDeleted clears what the partitions lacked, if all of them belong to deleted topics.
+func (l *Loss) forgetDeleted() {
+	if l.Deleted == l.Partitions {
+		l.Records = 0
+		l.Unbounded = 0
+		l.CompleteAt = 0
+		l.WindowMillis = 0
+	}
 }
 
 // Describe says what was lost, in one or more sentences without a final period. partitions is how many
@@ -88,6 +111,10 @@ func (l Loss) Describe(partitions int) []string {
 			fmt.Sprintf("%s known to be missing, and any that the source accepted after %s (%s before the stop)",
 				plural.Count(l.Records, "record"), timefmt.Time(time.UnixMilli(l.CompleteAt)),
 				timefmt.Millis(l.WindowMillis)))
+	}
+	if l.Deleted > 0 && l.Deleted < l.Partitions {
+		out = append(out, "that leaves out "+plural.Count(l.Deleted, "partition")+
+			" of topics that the source had deleted earlier")
 	}
 	if l.Consistent > 0 {
 		out = append(out, fmt.Sprintf("%s rolled back to the consistent point of %s",

@@ -141,6 +141,9 @@ func (r removals) add(f *folding, e Event) {
 	case e.Kind == messages.AuditStop:
 		r.latest[topicCause{e.Topic, byStop}] = f
 		r.ledger.Stop(&f.account, e.Topic)
+		if e.change.WasDeleted {
+			r.ledger.SetApart(e.Topic)
+		}
 		if action == messages.ActionRewind {
 			r.adopt(f, e.Topic)
 		}

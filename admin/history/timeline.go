@@ -220,6 +220,9 @@ func (t *timeline) noteRequest(f *folding, e Event) {
 	if e.Kind == messages.AuditStop {
 		f.requested += int(e.change.Partitions)
 		f.stopped++
+		if e.change.WasDeleted {
+			f.deleted = append(f.deleted, e.Topic)
+		}
 	}
 	if e.Kind == messages.AuditDeleted {
 		t.deletion = f

@@ -92,8 +92,13 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 	if !sp.Health.NodeFenced() {
 		s.Health = sp.sampleHealth(ctx)
 	}
+	image := sp.Store.Image()
 	sp.Mirroring.Partitions.Range(func(h *partition.Handle) bool {
 		state := h.Status().State
+		if t := image.Topic(h.TopicPartition.Topic); t != nil && t.Start.Deletion.IsOrdinary() &&
+			state == messages.StateFailed {
+			return true // nothing has failed, and the finding about the deletion has its own alert
+		}
 		s.States[state]++
 		if state == messages.StateMirroring {
 			s.Partitions = append(s.Partitions, admin.PartitionSample{

@@ -42,7 +42,7 @@ func TestFailoverCoversTheStoppedTopicsThatAreNotRetired(t *testing.T) {
 func TestLossOfAReclaimedTopicIsUnknown(t *testing.T) {
 	image := withStops(t, newImage(t, 1, 1, 1), map[string]messages.TopicStop{"t000000": {At: 5, Reclaimed: true}})
 	var tally failoverTally
-	tally.Loss.Add(messages.Progress{CoveredAt: 4, SeenAt: 4, StoppedAt: 5})
+	tally.Loss.Add(messages.Progress{CoveredAt: 4, SeenAt: 4, StoppedAt: 5}, false)
 	lost := newFailoverRow(image, "m", tally).Lost
 	require.Contains(t, lost[0], "unknown, because 1 topic was taken back")
 	require.Contains(t, lost[1], "lost when mirroring stopped: 0 records")

@@ -32,6 +32,9 @@ func (l *linkTally) add(t *metadata.Topic, p *Partition) {
 		return
 	}
 	one := linkTally{Reported: 1, Lag: p.Here.Lag, TargetLag: p.Protection.TargetLag}
+	if p.Protection.IsDeleted() {
+		one.Lag = 0
+	}
 	switch {
 	case t.Desired == messages.DesiredPaused:
 		one.Paused = 1

@@ -112,7 +112,7 @@ func (s share) tallies(r tallyRequest) tallies {
 			t.Bytes = t.Bytes + p.Bytes
 			t.Size = t.Size + p.Size
 			if p.Progress.StoppedAt != 0 && failedOver[topic] {
-				t.Failover.Loss.Add(p.Progress)
+				t.Failover.Loss.Add(p.Progress, p.Protection.IsDeleted())
 				t.Failover.Written += max(0, p.EndOffset-p.Progress.LocalWritesFrom)
 			}
 		}

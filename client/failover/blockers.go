@@ -190,7 +190,8 @@ func findUncopied(m client.MirrorStatus) (problems []string) {
 			protection.KindSkipped, protection.KindDenied, protection.KindConflict, protection.KindRecreated,
 			protection.KindDeleted,
 		}
-		if slices.Contains(uncopied, f.Kind) {
+		isOrdinaryDeletion := f.Kind == protection.KindDeleted && !f.Risk
+		if slices.Contains(uncopied, f.Kind) && !isOrdinaryDeletion {
 			problems = append(problems, strings.TrimSuffix(f.String()+
 				"; if it is not needed, leave it out with --topics or kagami retire. "+f.Fix, ". "))
 		}

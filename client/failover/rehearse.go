@@ -56,7 +56,7 @@ func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOpti
 	if m, err = s.checkPreconditions(ctx, m, o.Reverse != nil); err != nil {
 		return nil, err
 	}
-	if err := s.checkSourceChanges(ctx, m, o.Reverse != nil); err != nil {
+	if err := s.checkSourceChanges(ctx, withoutDeleted(m), o.Reverse != nil); err != nil {
 		return nil, err
 	}
 	r := &Rehearsal{Mirror: m.Name, DryRun: true, FenceSource: s.canWriteFence}
@@ -67,7 +67,7 @@ func PreviewSwitchover(ctx context.Context, dst *client.Client, o SwitchoverOpti
 	if m.Target.Fed() {
 		r.Target = m.Target.Address
 	}
-	if r.WaitsFor, err = s.rehearseDrain(ctx, m); err != nil {
+	if r.WaitsFor, err = s.rehearseDrain(ctx, withoutDeleted(m)); err != nil {
 		return nil, err
 	}
 	r.Denials = s.reviewACLs(ctx, newPreview(m, nil, true)).Denials
@@ -107,6 +107,7 @@ func (s *switchover) rehearseDrain(ctx context.Context, m client.MirrorStatus) (
 	if err != nil {
 		return nil, err
 	}
+	m = withoutDeleted(m)
 	short, waived, err := s.checkISRs(ctx, m)
 	if err != nil {
 		return nil, err

@@ -47,7 +47,8 @@ type Report struct {
 	// a group coordinator did not respond. Those groups lose no record.
 	GroupsUnmoved []string `json:"groupsUnmoved,omitempty"`
 	// CheckpointsSafeBefore is a time before which a job's checkpoint, such as Flink's, refers only to output that the
-	// topics have. It is zero if that is unknown, and after a switchover.
+	// topics have. It is zero if that is unknown, and after a switchover. It leaves out the deleted topics, unless
+	// there are no others.
 	CheckpointsSafeBefore time.Time `json:"checkpointsSafeBefore,omitzero"`
 	// Denials lists the copied ACLs that keep producers from writing to the topics.
 	Denials []Denial `json:"denials,omitempty"`
@@ -77,6 +78,9 @@ type ReturnReport struct {
 type TopicReport struct {
 	Name       string `json:"topic"`
 	Partitions int    `json:"partitions"`
+	// DeletedAt is when the source deleted the topic, or zero. The loss of such a topic dates from then, so no total
+	// includes it.
+	DeletedAt time.Time `json:"deletedAt,omitzero"`
 	// Missing is the number of offsets that the source is known to have and that were never copied. It is -1
 	// if nothing bounds the loss, for example because the source never reported some partition, or can still commit a
 	// transaction.
@@ -95,6 +99,18 @@ type TopicReport struct {
 	OffsetsAgeMillis int64 `json:"groupOffsetsAgeMs"`
 	// Jumps has the offset jump of each partition that has one. Those of a dry run are estimates.
 	Jumps map[int32]messages.OffsetJump `json:"offsetJumps,omitempty"`
+}
+
+// SplitTopics returns the rows of the topics that the source had until the move, and of those that it had deleted.
+func (r *Report) SplitTopics() (live, deleted []TopicReport) {
+	for _, t := range r.Topics {
+		if t.DeletedAt.IsZero() {
+			live = append(live, t)
+		} else {
+			deleted = append(deleted, t)
+		}
+	}
+	return live, deleted
 }
 
 // newReport summarizes the STOPPED partitions of m and the response to the stop request.
@@ -119,7 +135,7 @@ func newReport(m client.MirrorStatus, results client.TopicResults) *Report {
 			r.GroupsUnmoved = append(r.GroupsUnmoved, p.Topic)
 		}
 		if len(r.Topics) == 0 || r.Topics[len(r.Topics)-1].Name != p.Topic {
-			t := TopicReport{Name: p.Topic, OffsetsAgeMillis: -1}
+			t := TopicReport{Name: p.Topic, DeletedAt: p.DeletedAt(), OffsetsAgeMillis: -1}
 			if age, ok := offsetsAge[p.Topic]; ok {
 				t.OffsetsAgeMillis = age.Milliseconds()
 			}
@@ -176,6 +192,10 @@ func newPreview(m client.MirrorStatus, stopped []TopicReport, latest bool) *Repo
 			Missing:          t.LastKnownLag,
 			MissingAfter:     t.MissingAfter,
 			OffsetsAgeMillis: m.OffsetsAgeMillis,
+			DeletedAt:        t.DeletedAt,
+		}
+		if !t.DeletedAt.IsZero() {
+			expected.OffsetsAgeMillis = -1
 		}
 		if !latest {
 			expected.RolledBack = rollsBack[t.Name]
@@ -338,12 +358,16 @@ func (r *Report) addUnknowns(before client.MirrorStatus, unbounded map[string]bo
 		}
 	}
 	r.OtherMirrors = ofOtherMirrors(before)
-	r.CheckpointsSafeBefore = safeCheckpointTime(r.Topics)
+	r.CheckpointsSafeBefore = r.safeCheckpointTime()
 }
 
 // safeCheckpointTime has the margin that the cluster needs to confirm a checkpoint's commits without a consistent
 // point.
-func safeCheckpointTime(topics []TopicReport) time.Time {
+func (r *Report) safeCheckpointTime() time.Time {
+	topics, _ := r.SplitTopics()
+	if len(topics) == 0 {
+		topics = r.Topics
+	}
 	if len(topics) == 0 {
 		return time.Time{}
 	}

@@ -176,6 +176,9 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 			t.Missing = 0
 			t.MissingAfter = time.UnixMilli(planned.CompleteAt).UTC()
 		}
+		if ok && t.DeletedAt.UnixMilli() > plan.At { // the rewind undoes the deletion
+			t.DeletedAt = time.Time{}
+		}
 		if ok && r.DryRun {
 			t.RolledBack = planned.Removed
 		}
@@ -184,5 +187,5 @@ func (r *Report) addRewind(plan *messages.RewindPlan) {
 		r.Consistent = nil
 		r.Inconsistent = nil
 	}
-	r.CheckpointsSafeBefore = safeCheckpointTime(r.Topics)
+	r.CheckpointsSafeBefore = r.safeCheckpointTime()
 }

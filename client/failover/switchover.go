@@ -202,7 +202,21 @@ func (s *switchover) checkPreconditions(
 	if err := s.checkPermissions(ctx, m, nil); err != nil {
 		return m, err
 	}
-	return m, s.preflight(ctx, m)
+	return m, s.preflight(ctx, withoutDeleted(m))
+}
+
+// withoutDeleted returns m without the mirrored topics that the source has deleted. They move as they are, because
+// there is nothing to wait for or to compare. [findUncopied] refuses those whose deletion is a risk.
+func withoutDeleted(m client.MirrorStatus) client.MirrorStatus { return without(m, deletedTopics(m)) }
+
+// deletedTopics returns the sorted topics of m that the source has deleted, and for which no stop has been requested.
+func deletedTopics(m client.MirrorStatus) (deleted []string) {
+	for _, t := range m.Topics {
+		if !t.DeletedAt.IsZero() && t.Status != protection.FailedOver {
+			deleted = append(deleted, t.Name)
+		}
+	}
+	return deleted
 }
 
 // confirmPlan asks the operator, unless the switchover has nothing left to stop or fence.
@@ -336,11 +350,14 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 	if rest := slices.DeleteFunc(topicNames(m), isAccepted); len(rest) > 0 {
 		m = s.leaveAlone(m, accepted...)
 	}
-	if len(s.leftAlone) > 0 {
-		note := protection.Finding{
-			Topics: slices.Sorted(maps.Keys(s.leftAlone)),
-			Text:   "moved, retired or deleted on the source earlier, and left alone",
-		}
+	moving := deletedTopics(s.selected) // the report lists them
+	note := protection.Finding{
+		Topics: slices.DeleteFunc(slices.Sorted(maps.Keys(s.leftAlone)), func(topic string) bool {
+			return slices.Contains(moving, topic)
+		}),
+		Text: "moved, retired or deleted on the source earlier, and left alone",
+	}
+	if len(note.Topics) > 0 {
 		s.logf("Note: %s.", escape.OneLine(note.String()))
 	}
 	return m, nil
@@ -413,7 +430,7 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		var found []string
 		var waived map[string]bool
 		if err == nil {
-			m = now
+			m = withoutDeleted(now)
 			found, waived, err = s.checkISRs(ctx, m)
 			found = append(found, standbyBlockers(m)...)
 			holding, _ := s.findHolder(ctx, m) // findBlockers reports the errors of the same requests
@@ -456,7 +473,7 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 			continue
 		case err == nil:
 			s.logf("The source is idle, and all records and group offsets have been copied.")
-			return m, idle, nil
+			return now, idle, nil
 		}
 		s.showWait(m, blockers)
 		if s.clock.Sleep(ctx, pollInterval) != nil {
@@ -554,6 +571,9 @@ func (s *switchover) checkNothingLost(
 	stoppedBefore := stoppedTopics(s.selected)
 	for i := range report.Topics {
 		t := &report.Topics[i]
+		if !t.DeletedAt.IsZero() {
+			continue
+		}
 		t.Missing = missing[t.Name]
 		t.Final = true
 		t.MissingAfter = time.Time{}

@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"kagami/client"
+	"kagami/fsm/protection"
+	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -23,8 +25,9 @@ type UndoReport struct {
 
 // Undo mirrors the selected topics from the source again, if none of them has taken writes since its failover or
 // switchover. A target to which they had moved is locked, and follows again. Undo does not wait until they have caught
-// up. It uses only Mirror, Topics and Confirm of o, and needs ALTER on the cluster. Its errors include [ErrNoTopics]
-// and [ErrCannotUndo]. After any other, repeat the call, because the topics may reject writes until then.
+// up. It leaves out the topics that the source had deleted. It uses only Mirror, Topics, Confirm and Progress of o, and
+// needs ALTER on the cluster. Its errors include [ErrNoTopics] and [ErrCannotUndo]. After any other, repeat the call,
+// because the topics may reject writes until then.
 func Undo(ctx context.Context, dst *client.Client, o Options) (*UndoReport, error) {
 	return undo(ctx, dst, o, messages.TargetUndo)
 }
@@ -40,6 +43,7 @@ func undo(ctx context.Context, dst *client.Client, o Options, action messages.Ta
 	if err != nil {
 		return nil, err
 	}
+	m = op.leaveOutDeleted(m)
 	report := &UndoReport{
 		Mirror: m.Name, Source: m.Source, Topics: append([]string{}, stoppedTopics(m)...),
 		DryRun: action == messages.TargetPlanUndo,
@@ -59,4 +63,19 @@ func undo(ctx context.Context, dst *client.Client, o Options, action messages.Ta
 			bulletList(result.Refusals))
 	}
 	return report, nil
+}
+
+// leaveOutDeleted returns m without the stopped topics that the source had deleted, unless no others are stopped.
+func (op *operation) leaveOutDeleted(m client.MirrorStatus) client.MirrorStatus {
+	note := protection.Finding{Text: "deleted on the source, so each copy stays writable; retire it with kagami retire"}
+	for _, t := range m.Topics {
+		if t.Status == protection.FailedOver && !t.DeletedAt.IsZero() {
+			note.Topics = append(note.Topics, t.Name)
+		}
+	}
+	if len(note.Topics) == 0 || len(note.Topics) == len(stoppedTopics(m)) {
+		return m
+	}
+	op.logf("Note: %s.", escape.OneLine(note.String()))
+	return op.leaveAlone(m, note.Topics...)
 }

@@ -196,9 +196,17 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		await(protection.TopicDeleted, "a topic was deleted on the source.",
-			"kagami failover"+here+" --topics orders --latest --to kagami\n")
+		b.awaitStatus(exitOK, "kagami failover"+here+" --topics orders --latest --to kagami\n")
 		b.kagami(exitFailed, "n\n", "retire --topics orders", "the health check", "nothing was changed")
+		b.kagami(exitOK, "", "retire --yes --topics orders")
+
+		for _, topic := range []string{"x", "y"} {
+			nodetest.CreateTopic(t, a.cl, topic, 1, 1, nil)
+			b.awaitStatus(exitOK, "\n"+topic+" ")
+		}
+		a.deleteTopics("x", "y")
+		await(protection.TopicDeleted, "a topic was deleted on the source.",
+			"kagami failover"+here+" --topics 'x,y' --latest --to kagami\n")
 		b.retireAsAdvised(b.kagami(exitFailed, "", "status"))
 
 		nodetest.Stop(t, a.node)

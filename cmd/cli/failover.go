@@ -186,7 +186,9 @@ func printPreview(cmd *cobra.Command, m client.MirrorStatus, options failover.Op
 func printStates(w io.Writer, m client.MirrorStatus, latest bool) {
 	var copiedAt int64
 	for _, p := range m.Details {
-		copiedAt = protection.Earliest(copiedAt, p.Protection.CompleteAt)
+		if !p.Protection.IsDeleted() {
+			copiedAt = protection.Earliest(copiedAt, p.Protection.CompleteAt)
+		}
 	}
 	pointLoss := ""
 	copiedLoss := ""

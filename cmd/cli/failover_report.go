@@ -45,7 +45,14 @@ func (r reportPage) print(w io.Writer) error {
 		printf(w, "An earlier command has already stopped the selected topics, with this result.\n")
 	}
 	r.printDestinations(w)
-	if err := r.printLosses(w); err != nil {
+	live, deleted := r.SplitTopics()
+	if err := r.printLosses(w, live); err != nil {
+		return err
+	}
+	if len(live) > 0 && len(deleted) > 0 {
+		printf(w, "\nThe source had deleted these topics earlier. Their copies are kept, each with its own time:\n")
+	}
+	if err := r.printLosses(w, deleted); err != nil {
 		return err
 	}
 	if remarks := r.remarks(); len(remarks) > 0 {
@@ -92,13 +99,13 @@ func (r reportPage) printDenials(w io.Writer) {
 	}
 }
 
-// printLosses prints the table of a report. It has the column ROLLED-BACK only if a rollback applies.
-func (r reportPage) printLosses(w io.Writer) error {
-	if len(r.Topics) == 0 {
+// printLosses prints a table of topics. It has the column ROLLED-BACK only if a rollback applies.
+func (r reportPage) printLosses(w io.Writer, all []failover.TopicReport) error {
+	if len(all) == 0 {
 		return nil
 	}
 	rollsBack := len(r.Consistent) > 0 || r.Rewind != nil ||
-		slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
+		slices.ContainsFunc(all, func(t failover.TopicReport) bool { return t.RolledBack != 0 })
 	table := tabwriter.NewWriter(w, 0, 4, 2, ' ', 0)
 	row := func(topic, partitions, age, rolledBack, missing string) {
 		if rollsBack {
@@ -107,7 +114,7 @@ func (r reportPage) printLosses(w io.Writer) error {
 		printf(table, "%s\t%s\t%s\t%s\n", topic, partitions, age, missing)
 	}
 	row("TOPIC", "PARTITIONS", "GROUP-OFFSETS-AGE", "ROLLED-BACK", "RECORDS-NOT-COPIED")
-	topics, more := screen.Worst(r.Topics, r.all, func(t failover.TopicReport) []int64 {
+	topics, more := screen.Worst(all, r.all, func(t failover.TopicReport) []int64 {
 		age := math.MaxInt64 - max(0, t.MissingAfter.UnixMilli())
 		return []int64{screen.If(isUnbounded(t)), protection.AddLags(t.Missing, t.RolledBack), age}
 	})
@@ -121,16 +128,16 @@ func (r reportPage) printLosses(w io.Writer) error {
 	if more == 0 {
 		return table.Flush()
 	}
-	sum, unbounded := sumLosses(r.Topics)
+	sum, unbounded := sumLosses(all)
 	rolledBack := fmt.Sprint(sum.RolledBack)
 	missing := describeMissing(sum)
-	if slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.RolledBack < 0 }) {
+	if slices.ContainsFunc(all, func(t failover.TopicReport) bool { return t.RolledBack < 0 }) {
 		rolledBack = "at least " + rolledBack
 	}
 	if unbounded > 0 {
 		missing = fmt.Sprintf("at least %d; unknown in %s", sum.Missing, plural.Count(unbounded, "topic"))
 	}
-	row("All "+plural.Count(len(r.Topics), "topic"), fmt.Sprint(sum.Partitions), timefmt.Millis(sum.OffsetsAgeMillis),
+	row("All "+plural.Count(len(all), "topic"), fmt.Sprint(sum.Partitions), timefmt.Millis(sum.OffsetsAgeMillis),
 		rolledBack, missing)
 	rest := "for every partition, run: kagami audit --events"
 	switch {
@@ -143,7 +150,9 @@ func (r reportPage) printLosses(w io.Writer) error {
 	return table.Flush()
 }
 
-func (r reportPage) isSwitchover() bool { return len(r.Topics) > 0 && r.Topics[0].Final }
+func (r reportPage) isSwitchover() bool {
+	return slices.ContainsFunc(r.Topics, func(t failover.TopicReport) bool { return t.Final })
+}
 
 func isUnbounded(t failover.TopicReport) bool {
 	return t.Missing < 0 || (!t.Final && t.MissingAfter.IsZero())
@@ -195,7 +204,11 @@ func describeMissing(t failover.TopicReport) string {
 // describeJumps returns the topics with an offset jump, and a note about the sizes.
 func describeJumps(r *failover.Report) (topics []string, text string) {
 	var sizes []int64
-	for _, t := range r.Topics {
+	rows, _ := r.SplitTopics() // the jump of a deleted topic grows with the time since its deletion
+	if len(rows) == 0 {
+		rows = r.Topics
+	}
+	for _, t := range rows {
 		if len(t.Jumps) > 0 {
 			topics = append(topics, t.Name)
 		}

@@ -150,7 +150,8 @@ func TestStatusNamesEachTopicThatIsNotCopied(t *testing.T) {
 
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		b.retireAsAdvised(b.awaitEverywhere(protection.AtRisk, "topic orders: deleted on the source"))
+		b.awaitStatus(exitOK, "Note: topic orders: deleted on the source")
+		b.kagami(exitOK, "", "retire --yes --topics orders", "Retired")
 		b.awaitEverywhere(protection.Protected, "")
 		require.Equal(t, 3, strings.Count(b.kagami(exitOK, "", "topic consume orders --group g"), "\n"),
 			"each copy is kept")
@@ -178,7 +179,7 @@ func TestDeletedTopicIsNamedBeforeTheNextRefresh(t *testing.T) {
 		a, b := sitesMirroringAll(t, config.MirrorRefreshInterval+"=3600000")
 		_, err := a.adm.DeleteTopic(t.Context(), "orders")
 		require.NoError(t, err)
-		b.awaitStatus(exitFailed, "topic orders: deleted on the source")
+		b.awaitStatus(exitOK, "topic orders: deleted on the source")
 	})
 }
 

@@ -125,6 +125,20 @@ tests:
       - {alertname: KagamiProgressAheadOfResults, eval_time: 12m}
   - interval: 1m
     input_series:
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="deleted", severity="risk"}', values: 1x4 stale}
+      - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="deleted", severity="note"}', values: _x5 1x4 stale}
+    alert_rule_test:
+      - {alertname: KagamiDeletedTopicsKept, eval_time: 3m}
+      - alertname: KagamiDeletedTopicsKept
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: kagami, mirror: dr}
+            exp_annotations:
+              summary: Mirror dr keeps copies of topics that the source has deleted. They never expire, so use kagami retire or mirror.topics.ephemeral.
+              runbook_url: docs/how-to/alerts.md#kagamideletedtopicskept
+      - {alertname: KagamiDeletedTopicsKept, eval_time: 12m}
+  - interval: 1m
+    input_series:
       - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="target-access", severity="note"}', values: 1x14}
       - {series: 'kagami_mirror_findings{job="kagami", instance="b1", mirror="dr", kind="target-stalled", severity="risk"}', values: _x5 1x4 stale}
       - {series: 'kagami_mirror_source_up{job="kagami", instance="b1", mirror="dr"}', values: 0x14}

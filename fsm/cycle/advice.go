@@ -129,7 +129,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(Mirrored, Fed, Adopting).with(Recreated), Due, replace, retire},
 	{from().with(Recreated | Retired), Due, replace, retire},
 	{from(OnKagami).with(Recreated | Planned).without(Reversed), Due, replace, retire},
-	{from(Mirrored, Fed, Adopting).with(Deleted), Due, restore, keep},
+	{from(Mirrored, Fed, Adopting).with(Deleted).without(Ordinary), Due, restore, keep},
 	{
 		from(Fed).with(Conflict), Due,
 		Step{Replace, Intended, "Unless applications use the target's topic of that name, replace it"}, none,
@@ -170,6 +170,16 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{
 		from(Fed).with(Away), Optional,
 		Step{Switchover, ClientsPaused, "To go back to the first source, stop the applications and switch over"}, none,
+	},
+	{
+		from(Mirrored, Fed, Adopting).with(Deleted | Ordinary),
+		Optional,
+		Step{
+			ToKagami,
+			Mistake,
+			"If the deletion on the source was a mistake, fail over the copy, and follow the status",
+		},
+		none,
 	},
 })
 

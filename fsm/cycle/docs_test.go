@@ -19,6 +19,7 @@ var factNames = map[Facts]string{
 	HasTarget: "target fed", Reversed: "reversed", Away: "target is the first source", SourceDown: "source down",
 	KagamiSource: "source is Kagami", TargetStuck: "target stuck", Deleted: "deleted on the source",
 	Recreated: "recreated on the source", Conflict: "name taken on the target", SourceInUse: "source in use",
+	Ordinary:   "ordinary deletion",
 	Unlocked:   "was promoted",
 	LeftLocked: "left locked on the source",
 	TargetDown: "target down",

@@ -150,6 +150,8 @@ const (
 	NeedsLogin
 	// Unexamined means that the source is in use, and that nothing has checked yet whether the move can be undone.
 	Unexamined
+	// Ordinary means that the topic is Deleted, and that this is no risk.
+	Ordinary
 )
 
 // Has reports whether f includes all of the given facts.

@@ -123,9 +123,9 @@ func (w world) accidents() (next []world) {
 	}
 	switch s := w.topics[0].State; s {
 	case Mirrored:
-		become(s, Deleted, Recreated)
+		become(s, Deleted, Deleted|Ordinary, Recreated)
 	case Fed:
-		become(s, Deleted, Recreated, Conflict, TargetStuck)
+		become(s, Deleted, Deleted|Ordinary, Recreated, Conflict, TargetStuck)
 	case OnKagami, OnTarget:
 		become(s, Untouched, Written, SourceInUse, SourceInUse|Untouched, Recreated)
 		if s == OnTarget {

@@ -47,6 +47,7 @@ type LocalTopic struct {
 	Mirrored      bool                  // no stop has been requested
 	// A stop has made the topic read-only here, so that it is handed over to the target.
 	Moves   bool
+	Deleted bool // the source has deleted it, and [messages.SourceDeletion.IsSettled]
 	Retired bool // it has been stopped, and is not expected to be mirrored again
 	// Quarantined means that the local topic is removed as soon as the topic has been deleted on the target.
 	Quarantined bool

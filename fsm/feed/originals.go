@@ -81,7 +81,7 @@ func (p *pass) syncOriginals() {
 
 		hasOtherConfigs := !maps.Equal(stored.Configs, next.Configs) || !maps.Equal(stored.Retention, next.Retention)
 		hasOtherCopy := stored.Unchanged != next.Unchanged || (stored.CompleteAt == 0) != (next.CompleteAt == 0)
-		differs := stored.Guest != next.Guest || hasOtherConfigs || hasOtherCopy
+		differs := stored.Guest != next.Guest || stored.Deleted != next.Deleted || hasOtherConfigs || hasOtherCopy
 		isOld := p.Now.Sub(stored.storedAt) >= recommitInterval
 		isLater := next.CompleteAt > stored.CompleteAt && p.Now.Sub(o.timesAt) >= timesInterval
 
@@ -113,7 +113,7 @@ func (p *pass) syncOriginals() {
 
 // original returns what the target must have stored about a topic.
 func (p *pass) original(t topic) targets.Original {
-	o := targets.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}}
+	o := targets.Original{Guest: p.guestID, Mirror: p.Stored.Mirror, Configs: map[string]string{}, Deleted: t.Deleted}
 	if t.adopted != nil && p.adoption.catchesUp {
 		o.Configs = t.adopted.Replaced
 		o.Retention = t.adopted.Retention

@@ -74,8 +74,9 @@ func (p reporter) describe() Status {
 		if t.isManaged() {
 			s.Topics[t.Name] = TopicStatus{CompleteAt: p.completeAt(t), Committed: p.lastCommitted(t)}
 		}
-		// The first copy of a topic may take long.
-		if (t.isFollowed() || t.state == TopicAwaited) && s.Topics[t.Name].CompleteAt == 0 {
+		// The first copy of a topic may take long. That of a deleted topic may never finish.
+		isExpected := t.isFollowed() || t.state == TopicAwaited
+		if isExpected && !t.Deleted && s.Topics[t.Name].CompleteAt == 0 {
 			s.CycleAt = time.Time{}
 		}
 	}

@@ -38,7 +38,7 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 	for _, f := range r.Findings {
 		shared |= cycle.SourceInUse.If(showsSourceInUse(f.Kind))
 		for _, topic := range f.Topics {
-			own[topic] |= factsOfKinds[f.Kind]
+			own[topic] |= factsOfKinds[f.Kind] | cycle.Ordinary.If(f.Kind == KindDeleted && !f.Risk)
 		}
 	}
 	for _, topic := range r.Unexamined {
@@ -154,6 +154,8 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 	case advice.If.Has(cycle.Aborting):
 		return Returning, "The return of " + subject + " to " + a.returnAddress() + " has failed or is being removed." +
 			a.returnObstacles()
+	case advice.If.Has(cycle.Ordinary): // the note says it
+		return "", ""
 	case advice.If.Has(cycle.Deleted):
 		return TopicDeleted, "The source no longer has " + subject + ", and the copy here is kept read-only."
 	case advice.If.Has(cycle.Recreated):

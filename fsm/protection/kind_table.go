@@ -44,9 +44,10 @@ var kindTable = []kindInfo{
 		meaning: "A source topic has partitions that could not be created on this cluster.",
 	},
 	{
-		kind: KindDeleted, check: CheckTopics, severity: risk, traits: cause | retirable,
-		meaning: "The source no longer has a mirrored topic. This kind also reports a copy whose removal waits, " +
-			"because the guest may not delete it on the target.",
+		kind: KindDeleted, check: CheckTopics, severity: riskOrNote, traits: cause | retirable,
+		meaning: "The source no longer has a mirrored topic. This is a note if the " +
+			"[deletion is ordinary](../design/protection.md#deleted-topics). This kind also reports a copy whose " +
+			"removal waits, because the guest may not delete it on the target.",
 	},
 	{
 		kind: KindRecreated, check: CheckTopics, severity: risk, traits: notCopied | cause | retirable | affectsWork,

@@ -61,7 +61,16 @@ type Partition struct {
 	Damaged bool
 	// Replacement is set if the log lacks records that were to be copied again.
 	Replacement Replacement `json:",omitempty"`
+	// DeletedAt is when the source deleted the topic, in Unix milliseconds, if that deletion is settled (see
+	// messages.SourceDeletion). It is otherwise 0. Lag and RPO then describe only the topic itself, and not its mirror.
+	DeletedAt int64 `json:",omitempty"`
 }
+
+// IsDeleted reports whether DeletedAt is set.
+func (p Partition) IsDeleted() bool { return p.DeletedAt != 0 }
+
+// DeletedOnSource is the reason in the row of a deleted topic that is no risk.
+const DeletedOnSource = "deleted on the source"
 
 // DamagedLog is the reason for a partition that is Damaged.
 const DamagedLog = "its log is damaged, so some records cannot be read; " +
@@ -76,76 +85,106 @@ func Unreported() Partition {
 // be encoded as JSON, and the summaries of several nodes can be combined with [Summary.Merge].
 type Summary struct {
 	Partitions, CatchingUp, AtRisk, FailedOver int
-	// KnownLag is the total lag of the partitions whose lag is known, and KnownRPO is the longest
-	// known RPO. UnknownLags and UnknownRPOs count the partitions for which that value is unknown.
-	// Partitions that have failed over are left out of all four.
-	KnownLag                 int64
-	KnownRPO                 time.Duration
-	UnknownLags, UnknownRPOs int
-	// CompleteAt is the Unix time in milliseconds from which KnownRPO counts, or 0.
-	CompleteAt int64
-	// Transactional means that one of the partitions that have not failed over is.
-	Transactional bool
+	// Deleted counts the partitions of deleted topics that have not failed over.
+	Deleted int
+	// Figures leaves out the partitions that have failed over. It also leaves out the deleted ones, unless there are
+	// no others.
+	Figures
 	// Risk is the first recorded reason for being AtRisk, and Delay is the first recorded reason
 	// for being CatchingUp. Each is empty if no such reason was recorded.
 	Risk, Delay string
 	Damage      string // describes the first damaged partition, if there is one
 }
 
+// Figures says how far some partitions are behind their source.
+type Figures struct {
+	// KnownLag is the total lag of the partitions whose lag is known, and KnownRPO is the longest
+	// known RPO. UnknownLags and UnknownRPOs count the partitions for which that value is unknown.
+	KnownLag                 int64
+	KnownRPO                 time.Duration
+	UnknownLags, UnknownRPOs int
+	// CompleteAt is the Unix time in milliseconds from which KnownRPO counts, or 0.
+	CompleteAt int64
+	// Transactional means that one of the partitions is.
+	Transactional bool
+}
+
+func (f *Figures) merge(other Figures) {
+	f.KnownLag += other.KnownLag
+	f.KnownRPO = max(f.KnownRPO, other.KnownRPO)
+	f.CompleteAt = Earliest(f.CompleteAt, other.CompleteAt)
+	f.Transactional = f.Transactional || other.Transactional
+	f.UnknownLags += other.UnknownLags
+	f.UnknownRPOs += other.UnknownRPOs
+}
+
 // Add adds partition p to the summary. name, such as "orders-3", is prefixed to p's reason.
 func (s *Summary) Add(name fmt.Stringer, p Partition) {
-	s.Partitions++
+	one := Summary{Partitions: 1}
 	if p.Damaged && s.Damage == "" {
-		s.Damage = name.String() + ": " + DamagedLog
+		one.Damage = name.String() + ": " + DamagedLog
 	}
 	switch p.Level {
 	case FailedOver:
-		s.FailedOver++
+		one.FailedOver = 1
+		s.Merge(one)
 		return
 	case Protected:
 	case CatchingUp:
-		s.CatchingUp++
+		one.CatchingUp = 1
 		if s.Delay == "" {
-			s.Delay = name.String() + ": " + p.Reason
+			one.Delay = name.String() + ": " + p.Reason
 		}
 	case AtRisk:
 		fallthrough
 	default:
-		s.AtRisk++
+		one.AtRisk = 1
 		if s.Risk == "" {
-			s.Risk = name.String() + ": " + p.Reason
+			one.Risk = name.String() + ": " + p.Reason
 		}
 	}
-	s.KnownLag = s.KnownLag + max(0, p.Lag)
-	s.KnownRPO = max(s.KnownRPO, p.RPO)
-	s.CompleteAt = Earliest(s.CompleteAt, p.CompleteAt)
-	s.Transactional = s.Transactional || p.Transactional
+	one.Figures = Figures{
+		KnownLag: max(0, p.Lag), KnownRPO: max(0, p.RPO), CompleteAt: p.CompleteAt, Transactional: p.Transactional,
+	}
 	if p.Lag < 0 {
-		s.UnknownLags++
+		one.UnknownLags = 1
 	}
 	if p.RPO < 0 {
-		s.UnknownRPOs++
+		one.UnknownRPOs = 1
 	}
+	if p.IsDeleted() {
+		one.Deleted = 1
+	}
+	s.Merge(one)
 }
 
 // Merge adds the partitions of other to s.
 func (s *Summary) Merge(other Summary) {
+	switch {
+	case s.HasOnlyDeleted() && other.live() > 0:
+		s.Figures = other.Figures
+	case other.HasOnlyDeleted() && s.live() > 0:
+	default:
+		s.merge(other.Figures)
+	}
 	s.Partitions += other.Partitions
 	s.CatchingUp += other.CatchingUp
 	s.AtRisk += other.AtRisk
 	s.FailedOver += other.FailedOver
-	s.KnownLag = s.KnownLag + other.KnownLag
-	s.KnownRPO = max(s.KnownRPO, other.KnownRPO)
-	s.CompleteAt = Earliest(s.CompleteAt, other.CompleteAt)
-	s.Transactional = s.Transactional || other.Transactional
-	s.UnknownLags = s.UnknownLags + other.UnknownLags
-	s.UnknownRPOs = s.UnknownRPOs + other.UnknownRPOs
+	s.Deleted += other.Deleted
 	s.Risk = cmp.Or(s.Risk, other.Risk)
 	s.Delay = cmp.Or(s.Delay, other.Delay)
 	s.Damage = cmp.Or(s.Damage, other.Damage)
 }
 
-// Level returns the combined level, and a reason if that is CatchingUp or AtRisk, or if a log is damaged.
+// live counts the partitions that have neither failed over nor been deleted.
+func (s *Summary) live() int { return s.Partitions - s.FailedOver - s.Deleted }
+
+// HasOnlyDeleted reports whether the figures are those of deleted topics.
+func (s *Summary) HasOnlyDeleted() bool { return s.Deleted > 0 && s.live() == 0 }
+
+// Level returns the combined level, and a reason if that is CatchingUp or AtRisk, if a log is damaged, or if all
+// topics have been deleted.
 func (s *Summary) Level() (level Level, reason string) {
 	if level, reason = s.levelWithoutDamage(); reason == "" || s.Damage == "" || reason == s.Damage {
 		return level, cmp.Or(reason, s.Damage)
@@ -163,6 +202,8 @@ func (s *Summary) levelWithoutDamage() (level Level, reason string) {
 		return CatchingUp, s.Delay
 	case s.FailedOver == s.Partitions:
 		return FailedOver, ""
+	case s.HasOnlyDeleted():
+		return Protected, DeletedOnSource
 	}
 	return Protected, ""
 }

@@ -87,7 +87,7 @@ func TestNothingIsProtectedWithoutTheCoordinator(t *testing.T) {
 
 func TestTransactionalTopicIsNotProtectedUntilItsPointIsKnown(t *testing.T) {
 	for transactional, want := range map[bool]Level{false: Protected, true: CatchingUp} {
-		sum := Summary{Partitions: 1, Transactional: transactional}
+		sum := Summary{Partitions: 1, Figures: Figures{Transactional: transactional}}
 		sum.AddTopic(&Report{PointsUnknown: true}, "t")
 		level, _ := sum.Level()
 		require.Equal(t, want, level)
@@ -107,4 +107,37 @@ func TestLostSourceDoesNotHideAnUnreportedPartitionAfterAStop(t *testing.T) {
 	sum.AddTopic(&Report{Findings: []Finding{{Kind: KindSourceDown}}}, "t")
 	level, _ := sum.Level()
 	require.Equal(t, AtRisk, level)
+}
+
+func TestDeletedTopicsHaveFiguresOnlyByThemselves(t *testing.T) {
+	name := messages.TopicPartition{Topic: "t"}
+	live := Partition{Level: Protected, Lag: 2, RPO: time.Second, CompleteAt: 9000}
+	deleted := Partition{Level: Protected, Lag: -1, RPO: time.Hour, CompleteAt: 1000, DeletedAt: 2000}
+	stopped := Partition{Level: FailedOver}
+	for _, tc := range []struct {
+		partitions []Partition
+		want       Partition
+	}{
+		{[]Partition{live, deleted}, live},
+		{[]Partition{deleted, deleted, stopped, live}, live},
+		{[]Partition{stopped, deleted}, deleted},
+	} {
+		var sum Summary
+		for _, p := range tc.partitions {
+			sum.Add(name, p)
+		}
+		require.Equal(
+			t,
+			[]any{tc.want.Lag, tc.want.RPO, tc.want.CompleteAt},
+			[]any{sum.Lag(), sum.RPO(), sum.CompleteAt},
+		)
+	}
+}
+
+func TestTargetIsNotBehindWithTheAgeOfADeletedTopic(t *testing.T) {
+	now := time.UnixMilli(3_601_000)
+	deleted := Partition{Level: Protected, RPO: time.Hour, CompleteAt: 1000, DeletedAt: 2000}
+	limits := Limits{RPO: 30 * time.Second}
+	require.Equal(t, Protected, deleted.Through(Copy{End: 5, CompleteAt: 1000}, 5, now, limits).Level)
+	require.Equal(t, CatchingUp, deleted.Through(Copy{}, 5, now, limits).Level, "the target lacks the copy")
 }

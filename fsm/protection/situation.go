@@ -93,7 +93,9 @@ func (v View) Situation(conn Connection) Situation {
 	if blocker >= 0 && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) {
 		return a.atRisk(s, &v.Report.Findings[blocker])
 	}
-	if advice.Urgency >= comesFirst {
+	// Whoever has many copies of deleted topics deletes topics routinely, and would not restore them all.
+	isRoutine := advice.If.Has(cycle.Ordinary) && len(topics) > namesShown
+	if advice.Urgency >= comesFirst && !isRoutine {
 		return a.follow(s, advice, topics)
 	}
 	// The risk of a mirrored topic must not hide the way back of the others. kagami check has its own choices.
@@ -128,6 +130,9 @@ func (a adviser) ofHealth(advised []string) (Situation, cycle.Urgency) {
 	case Protected:
 		s.Sentence = fmt.Sprintf("If the source failed now, you would lose at most the last %s of writes.",
 			timefmt.Duration(a.Summary.RPO()))
+		if a.Summary.HasOnlyDeleted() {
+			s.Sentence = "The source has deleted these topics, so its failure would lose nothing more of them."
+		}
 		s.Otherwise = a.startExcluded()
 	case FailedOver:
 		s.Sentence = "Mirroring has stopped, and the topics are no longer expected to follow the source."

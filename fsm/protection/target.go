@@ -142,6 +142,9 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 	if c.Risk != "" {
 		worsen(AtRisk, c.Risk)
 	}
+	if p.IsDeleted() && p.RPO < 0 { // the copy will never be complete, so the target has nothing to catch up with
+		return p
+	}
 	if c.CompleteAt == 0 || p.RPO < 0 {
 		worsen(CatchingUp, "the target is catching up")
 		p.RPO = -1
@@ -151,8 +154,12 @@ func (p Partition) Through(c Copy, end int64, now time.Time, limits Limits) Part
 	p.TargetDelay = max(0, now.Sub(time.UnixMilli(c.CompleteAt))-p.RPO)
 	p.RPO += p.TargetDelay
 	p.CompleteAt = Earliest(p.CompleteAt, c.CompleteAt)
-	if p.RPO > limits.RPO {
-		worsen(CatchingUp, "the target is "+timefmt.Duration(p.RPO)+" behind")
+	behind := p.RPO
+	if p.IsDeleted() {
+		behind = p.TargetDelay
+	}
+	if behind > limits.RPO {
+		worsen(CatchingUp, "the target is "+timefmt.Duration(behind)+" behind")
 	}
 	return p
 }

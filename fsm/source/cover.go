@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"time"
 
 	"kagami/messages"
@@ -48,6 +49,13 @@ func (s *State) Poll(image *metadata.Image, mirror string, all bool) (Poll, bool
 				}
 			}
 			c := s.coverageOf(tp)
+			if seen.Offset >= 0 {
+				c.Seen = s.Newest
+			}
+			c.GoneSince = cmp.Or(c.GoneSince, s.Newest)
+			if !s.Gone[t.Name] {
+				c.GoneSince = time.Time{}
+			}
 			poll.partitions[tp] = c
 			isBehind := seen.Offset >= 0 && c.Round.Before(s.Newest)
 			if p.Leader != messages.NoNode && (all || isBehind) {
@@ -66,6 +74,9 @@ func (s *State) Cover(poll Poll, answers map[messages.TopicPartition]CoveredPart
 		// Ignore the rounds of an earlier coordinator, whose clock may differ.
 		if reached := time.UnixMilli(answer.Round); !reached.Before(s.since) && !reached.After(s.Newest) {
 			c.Round = reached
+		}
+		if answer.WithinLimitsUntil != 0 {
+			c.WithinLimitsUntil = time.UnixMilli(answer.WithinLimitsUntil)
 		}
 		c.FirstCopy = answer.FirstCopy && !c.Appeared
 		lastSeen = max(lastSeen, answer.SeenAt)

@@ -18,9 +18,11 @@ type Checks struct {
 	clusterID string
 	listed    bool     // the plan had a listing
 	deleted   []string // the deleted topics, confirmed by a list of all source topics
-	recreated map[string]sources.Topic
-	denied    []string
-	unmatched []unmatched
+	// deletedForCertain means that the description which lacked them was certain; see [Described.isCertain].
+	deletedForCertain bool
+	recreated         map[string]sources.Topic
+	denied            []string
+	unmatched         []unmatched
 	// notStarted holds the listed topics that the plan failed to create. tooSmall holds the partition counts that the
 	// plan failed to reach.
 	notStarted map[string]bool
@@ -58,11 +60,12 @@ func (l Local) MayBeReversed(in Described, plan Plan) (names []string) {
 // after is the current metadata. previous may be nil.
 func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.Image, previous *Checks) *Checks {
 	c := &Checks{
-		clusterID:  in.ClusterID,
-		listed:     in.Listing != nil,
-		unmatched:  l.findUnmatched(in),
-		notStarted: map[string]bool{},
-		outcome:    outcome,
+		clusterID:         in.ClusterID,
+		listed:            in.Listing != nil,
+		unmatched:         l.findUnmatched(in),
+		notStarted:        map[string]bool{},
+		outcome:           outcome,
+		deletedForCertain: in.isCertain(),
 	}
 	c.recreated = map[string]sources.Topic{}
 	for _, f := range plan.Faults {
@@ -76,6 +79,7 @@ func (l Local) Check(in Described, plan Plan, outcome Outcome, after *metadata.I
 		// The deletions could not be confirmed again. The source may have just died, and a failover must still report
 		// them.
 		c.deleted = previous.deleted
+		c.deletedForCertain = previous.deletedForCertain
 	}
 	for name, t := range in.Topics {
 		if in.Listing == nil || l.Image.Topic(name) != nil || after.Topic(name) != nil {
@@ -147,9 +151,6 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		reversed, asked := c.outcome.Reversed[name]
 		return (asked && !reversed) || !l.mayBeOwnCopy(listing.Topics[name])
 	})
-	deleted := filter(c.deleted, func(name string) bool {
-		return l.follows(l.Image.Topic(name)) && !slices.Contains(listed[recreated], name)
-	})
 	denied := filter(c.denied, func(name string) bool { return listing != nil && l.Lacks(name) })
 	const seeLog = "see the log of the mirror's coordinator"
 	reversed := filter(slices.Sorted(maps.Keys(c.outcome.Reversed)), func(name string) bool {
@@ -165,8 +166,7 @@ func (l Local) Findings(listing *Listing, c *Checks) (found []protection.Finding
 		topicFinding(protection.KindLeftover, leftovers, leftoverText),
 		topicNote(protection.KindNotStarted, awaited, "mirroring has not started yet"),
 		l.describeRecreated(replaced),
-		topicFinding(protection.KindDeleted, deleted,
-			"deleted on the source; each copy is kept read-only until you retire it, or fail it over to restore it"),
+		l.describeDeleted(c, listed[recreated]),
 		l.takenNames(listing, slices.Concat(conflicts, listed[copiedByOther])),
 		topicFinding(protection.KindSkipped, listed[skipped], skippedText),
 		topicFinding(protection.KindLocalNamesake, listed[shadowed], shadowedText),

@@ -74,13 +74,14 @@ func (l Local) follows(t *metadata.Topic) bool {
 	return t != nil && t.Mirror == l.Mirror && t.Desired != messages.DesiredStopped
 }
 
-// isEphemeral reports whether the local topic t is removed once the source has deleted the original. That never applies
-// to a topic from before the mirror's source was replaced. The new source never had such a topic, so its absence proves
-// no deletion.
+// isEphemeral reports whether the local topic t is removed once the source has deleted the original.
 func (l Local) isEphemeral(t *metadata.Topic) bool {
-	if t.Desired != messages.DesiredActive || !l.ephemeral.Match(t.Name) {
-		return false
-	}
+	return t.Desired == messages.DesiredActive && l.ephemeral.Match(t.Name) && l.isFromPresentSource(t)
+}
+
+// isFromPresentSource reports whether the absence of t on the source proves a deletion. It does not for a topic from
+// before the mirror's source was replaced, which the new source never had, or for one that a promotion has moved.
+func (l Local) isFromPresentSource(t *metadata.Topic) bool {
 	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince &&
 		l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
 }

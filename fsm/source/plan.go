@@ -52,7 +52,7 @@ type Described struct {
 	// no topic counts as deleted.
 	All map[string]sources.Topic
 	// Confirmed means that two of the source's brokers have described Topics, or that the source has only one broker.
-	// Without that confirmation, no copy is removed.
+	// Without that confirmation, no copy is removed, and every deletion is a risk.
 	Confirmed bool
 	// Listing is the argument of Names, or nil if it is from another cluster. Without it no topic is started.
 	Listing     *Listing
@@ -72,6 +72,9 @@ func (d Described) isDeleted(name string) bool {
 	_, listed := d.All[name]
 	return d.Topics[name].IsUnknown() && d.All != nil && !listed
 }
+
+// isCertain reports whether the description is known to be current, and to come from the mirror's source.
+func (d Described) isCertain() bool { return d.Confirmed && d.ClusterID != "" }
 
 // isGone reports whether the source has deleted the original of t, whether or not it has used the name again.
 func (d Described) isGone(t *metadata.Topic) bool {
@@ -106,10 +109,9 @@ type Plan struct {
 // The mirror's coordinator also plans topic discovery, partition expansion and epoch bumps.
 func (l Local) Plan(in Described) (plan Plan) {
 	for _, t := range l.topics() {
-		isCertain := in.Confirmed && in.ClusterID != ""
 		switch {
 		case t.Desired != messages.DesiredActive:
-		case !in.isGone(t) || !isCertain || !l.isEphemeral(t):
+		case !in.isGone(t) || !in.isCertain() || !l.isEphemeral(t):
 			plan.addActive(in, t)
 		case in.Coordinator:
 			plan.Removed = append(plan.Removed, messages.MirrorTopic{Name: t.Name, ID: t.ID})

@@ -41,6 +41,12 @@ type Coverage struct {
 	// none of this coordinator's rounds. For a partition that has newly appeared on the source, it starts as the last
 	// round in which the source lacked the partition.
 	Round time.Time
+	// Seen is the start of the newest round that has read the partition's end offset, or zero.
+	Seen time.Time
+	// GoneSince is the start of the first round that has found its topic in [Rounds.Gone], or zero.
+	GoneSince time.Time
+	// WithinLimitsUntil is that of [CoveredPartition]. It is zero until the partition's leader has reported it.
+	WithinLimitsUntil time.Time
 	// FirstCopy means that the partition's leader reports that the copy has never caught up with the source. It is
 	// false for a partition that has newly appeared on the source, because such a partition has no backlog.
 	FirstCopy bool
@@ -94,8 +100,11 @@ type ObservedPartition struct {
 
 // CoveredPartition is what a partition's leader reports about its copy.
 type CoveredPartition struct {
-	Round     int64 // the newest round that the copy has reached, or 0
-	SeenAt    int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
-	FirstCopy bool  `json:",omitempty"`
-	Replaced  bool  `json:",omitempty"`
+	Round  int64 // the newest round that the copy has reached, or 0
+	SeenAt int64 // when the source last responded to a fetch, in Unix milliseconds, or 0
+	// WithinLimitsUntil is the Unix time in milliseconds until which the copy is within the limits for a protected
+	// partition if nothing more is copied. It is 0 while the leader is loading the partition's state.
+	WithinLimitsUntil int64 `json:",omitempty"`
+	FirstCopy         bool  `json:",omitempty"`
+	Replaced          bool  `json:",omitempty"`
 }

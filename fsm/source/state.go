@@ -166,13 +166,15 @@ func (l Local) findGone(topics map[string]sources.Topic) map[string]bool {
 }
 
 // hasLostTopic reports whether the source has deleted a mirrored topic since the previous round. It is also true while
-// the removal of a deleted ephemeral topic has not been requested.
+// a confirmed deletion has been neither stored nor, for an ephemeral topic, followed by a request to remove the copy.
 func (s *State) hasLostTopic(l Local, gone map[string]bool, confirmed bool) bool {
 	for name := range gone {
 		t := l.Image.Topic(name)
 		_, requested := l.Image.Quarantined(t.Key(0))
-		mayRequestRemoval := confirmed && !requested
-		if !s.Gone[name] || (mayRequestRemoval && l.isEphemeral(t)) {
+		awaitsRemoval := l.isEphemeral(t) && !requested
+		mayBeStored := t.Desired == messages.DesiredActive && !l.isEphemeral(t) && l.isFromPresentSource(t)
+		awaitsVerdict := mayBeStored && t.Start.Deletion.At == 0 && s.Topics[name].IsUnknown()
+		if !s.Gone[name] || (confirmed && (awaitsRemoval || awaitsVerdict)) {
 			return true
 		}
 	}

@@ -108,7 +108,7 @@ func TestRoundAsksForAPlanOnlyIfThereIsSomethingToDo(t *testing.T) {
 		{"down", 32, nil, done, false},
 		{"back", 33, byName(a), done, true},
 		{"a topic is lost", 34, byName(unknownTopic("a")), done, true},
-		{"it stays lost", 35, byName(unknownTopic("a")), done, false},
+		{"its deletion is not stored yet", 35, byName(unknownTopic("a")), done, true},
 		{
 			"it is back after its deletion was confirmed", 36, byName(a),
 			&Checks{listed: true, deleted: []string{"a"}}, true,

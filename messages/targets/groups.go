@@ -39,6 +39,8 @@ type Original struct {
 	// CompleteAt is the Unix time in milliseconds before which the topic has everything that the source committed,
 	// together with the groups' offsets. It is 0 until the first complete sync cycle.
 	CompleteAt int64 `json:"completeAtMs"`
+	// Deleted means that the source has deleted the topic, so that CompleteAt says nothing about the other topics.
+	Deleted bool `json:"deleted,omitempty"`
 }
 
 // Unlock returns the changes that remove the lock from a topic with the given config overrides. A nil value deletes

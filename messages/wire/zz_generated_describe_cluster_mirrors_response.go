@@ -381,6 +381,8 @@ func (m *DescribeClusterMirrorsResponseTopicPartitions) read(r *reader, v int16)
 type DescribeClusterMirrorsResponsePartitionDetail struct {
 	// Partition number.
 	PartitionIndex int32 `json:"partitionIndex"`
+	// When the source deleted the topic, if that leaves it out of the mirror's figures, and otherwise 0. Tag 2343.
+	DeletedAtMs int64 `json:"deletedAtMs"`
 	// High watermark of the source leader, or -1 if unknown. Default -1.
 	SourceOffset int64 `json:"sourceOffset"`
 	// Log end offset on the destination, or -1 if unknown. Default -1.
@@ -479,6 +481,7 @@ type DescribeClusterMirrorsResponsePartitionDetail struct {
 // Default sets every field to its default.
 func (m *DescribeClusterMirrorsResponsePartitionDetail) Default() {
 	m.PartitionIndex = 0
+	m.DeletedAtMs = 0
 	m.SourceOffset = -1
 	m.DestinationOffset = -1
 	m.Lag = -1
@@ -703,6 +706,10 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) append(dst []byte, _ int
 		t.buf = kbin.AppendBool(t.buf, m.CompactionRisk)
 		t.end(2249)
 	}
+	if m.DeletedAtMs != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.DeletedAtMs)
+		t.end(2343)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -838,6 +845,9 @@ func (m *DescribeClusterMirrorsResponsePartitionDetail) read(r *reader, _ int16)
 			it.done(r)
 		case 2249:
 			m.CompactionRisk = t.bool()
+			it.done(r)
+		case 2343:
+			m.DeletedAtMs = t.int64()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

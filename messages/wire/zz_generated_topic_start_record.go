@@ -36,6 +36,8 @@ type TopicStartRecord struct {
 	Reversal string `json:"reversal"`
 	// If the standby lacks older records of the source, a JSON object that describes them. Tag 1.
 	Check string `json:"check"`
+	// If the source has deleted the topic, a JSON object that describes that. Tag 2.
+	Deletion string `json:"deletion"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -54,6 +56,7 @@ func (m *TopicStartRecord) Default() {
 	m.StartOffsets = nil
 	m.Reversal = ""
 	m.Check = ""
+	m.Deletion = ""
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -97,6 +100,10 @@ func (m *TopicStartRecord) append(dst []byte, _ int16) []byte {
 		t.buf = appendString(t.buf, m.Check, true)
 		t.end(1)
 	}
+	if m.Deletion != "" {
+		t.buf = appendString(t.buf, m.Deletion, true)
+		t.end(2)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -135,6 +142,9 @@ func (m *TopicStartRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 1:
 			m.Check = t.string(true)
+			it.done(r)
+		case 2:
+			m.Deletion = t.string(true)
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

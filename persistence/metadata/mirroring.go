@@ -37,6 +37,8 @@ type TopicStart struct {
 	Reversal *messages.TopicReversal
 	// Check is what the comparison of the log starts with the source's has last found.
 	Check messages.LogStartCheck
+	// Deletion outlasts a stop, and ends with the next start or when the source has a topic of that name again.
+	Deletion messages.SourceDeletion
 }
 
 // ByReversal reports whether a reversal made the latest start.
@@ -56,6 +58,9 @@ func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartReco
 	}
 	if !s.Check.IsZero() {
 		r.Check = *encodeJSON(s.Check)
+	}
+	if s.Deletion.At != 0 {
+		r.Deletion = *encodeJSON(s.Deletion)
 	}
 	if s.Reversal != nil {
 		r.Reversal = *encodeJSON(s.Reversal)
@@ -78,6 +83,11 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	if r.Check != "" {
 		if err := json.Unmarshal([]byte(r.Check), &t.Start.Check); err != nil {
 			return fmt.Errorf("%w: check of topic %s: %w", ErrBadRecord, t.Name, err)
+		}
+	}
+	if r.Deletion != "" {
+		if err := json.Unmarshal([]byte(r.Deletion), &t.Start.Deletion); err != nil {
+			return fmt.Errorf("%w: deletion of topic %s: %w", ErrBadRecord, t.Name, err)
 		}
 	}
 	if r.Reversal == "" {

@@ -458,7 +458,7 @@ func TestDeletedTopicRunbookRunsAsWritten(t *testing.T) {
 		until kagami verify -b b:9094 --mirror dr; do sleep 0.2; done
 		kagami topic consume orders -b a:9092 | sort > before
 		kagami topic delete orders -b a:9092 --yes
-		until kagami status -b b:9094 | grep 'no longer has'; do sleep 0.2; done`,
+		until kagami status -b b:9094 | grep 'deleted on the source'; do sleep 0.2; done`,
 	})
 	steps = append(steps, readSteps(t, "how-to/restore-a-deleted-topic.md")...)
 	steps = append(steps, step{`

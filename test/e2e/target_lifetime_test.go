@@ -3,14 +3,18 @@
 package e2e
 
 import (
+	"encoding/json"
 	"errors"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"kagami/messages"
+	"kagami/messages/targets"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
 )
@@ -83,7 +87,7 @@ func TestTargetFollowsTopicsThatComeAndGo(t *testing.T) {
 	w.kagami(0, "switchover", "--yes", "--quiet-period", "1s", "--topics", early)
 	w.deleteOnSource(early)
 	w.deleteOnSource(retired)
-	w.awaitStatus("The source no longer has")
+	w.awaitStatus("deleted on the source")
 	w.kagami(0, "retire", "--yes", "--topics", retired)
 	w.awaitProtected()
 	require.Contains(t, w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"),
@@ -109,10 +113,11 @@ func TestDeletedTopicKeepsNoNewOneFromBeingProtected(t *testing.T) {
 	fix.createMirror("m")
 	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "mixed-")
 	w.deleteOnSource(deleted)
-	w.awaitStatus("The source no longer has")
+	w.awaitStatus("deleted on the source")
 	add(fresh)
+	w.awaitProtected()
 	testkit.Await(t, "the protection of the other topics", func() error {
-		status := w.kagami(1, "status")
+		status := w.kagami(0, "status")
 		for _, topic := range []string{kept, fresh} {
 			if !regexp.MustCompile(`(?m)^` + topic + ` .* protected$`).MatchString(status) {
 				return errors.New(status)
@@ -120,6 +125,44 @@ func TestDeletedTopicKeepsNoNewOneFromBeingProtected(t *testing.T) {
 		}
 		return nil
 	})
+	require.Regexp(t, `(?s)3 topics of mirror m are writable.*had deleted these topics earlier.*`+deleted,
+		w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"))
+}
+
+func TestDeletedTopicSetsNoFigureOfAPromotion(t *testing.T) {
+	t.Parallel()
+	const kept, deleted = "dated-kept", "dated-deleted"
+	fix := newFixture(t, NodeOptions{})
+	for _, topic := range []string{kept, deleted} {
+		fix.createTopic(topic, 1, 1)
+		fix.produceToSource(topic, Records{Count: 5})
+	}
+	fix.createMirror("m")
+	w := fix.addTarget(startTargetCluster(t, kafka.Latest), "dated-")
+	w.deleteOnSource(deleted)
+	w.awaitStatus("Note: topic " + deleted + ": deleted on the source")
+	deletedAt := time.Now().UnixMilli()
+	w.awaitProtected()
+	testkit.Await(t, "the target's record of the deletion", func() error {
+		stored, err := w.onTarget.a.Admin.FetchOffsets(w.ctx, messages.OriginalsGroup)
+		var original targets.Original
+		marked, _ := stored.Lookup(deleted, 0)
+		live, _ := stored.Lookup(kept, 0)
+		err = errors.Join(err, json.Unmarshal([]byte(live.Metadata), &original))
+		if err == nil &&
+			(!strings.Contains(marked.Metadata, `"deleted":true`) || original.CompleteAt < deletedAt+2000) {
+			err = errors.New(marked.Metadata + live.Metadata)
+		}
+		return err
+	})
+	require.NoError(t, w.node.Kill9())
+	out := w.promote(0)
+	until := regexp.MustCompile(`has the source's writes until (\S+)\. `).FindStringSubmatch(out)
+	require.NotNil(t, until, out)
+	require.Regexp(t, kept+`-0 +5 +`+regexp.QuoteMeta(until[1]), out)
+	require.Regexp(t, `(?s)had deleted these topics earlier.*`+deleted, out)
+	_, err := w.write(deleted)
+	require.NoError(t, err)
 }
 
 // The operator cleans up the source after a promotion of which Kagami learns only when it is back.

@@ -49,12 +49,15 @@ func (o *Sync) TopicSyncedAt(t *metadata.Topic) (began time.Time, ok bool) {
 func (o *Sync) IsCurrent() bool {
 	f := o.freshness.Load()
 	return f != nil && !slices.ContainsFunc(o.host.Image().TopicsOfMirror(o.mirror), func(t *metadata.Topic) bool {
-		return t.Desired == messages.DesiredActive && !f.isCurrent(t)
+		return t.Desired == messages.DesiredActive && !o.IsTopicCurrent(t)
 	})
 }
 
-// IsTopicCurrent is like [Sync.IsCurrent] for one topic. It is false for one that the source no longer has.
-func (o *Sync) IsTopicCurrent(t *metadata.Topic) bool { return o.freshness.Load().isCurrent(t) }
+// IsTopicCurrent is like [Sync.IsCurrent] for one topic. The offsets of a deleted topic are as current as they will
+// ever be.
+func (o *Sync) IsTopicCurrent(t *metadata.Topic) bool {
+	return o.freshness.Load().isCurrent(t) || t.Start.Deletion.IsSettled()
+}
 
 func (f *offsetFreshness) isCurrent(t *metadata.Topic) bool {
 	last, ok := f.lastSync(t)

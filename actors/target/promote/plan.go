@@ -209,6 +209,9 @@ func (p *promotion) selectTopics(view *kraft.Snapshot, topics []string) error {
 		} else if at == 0 {
 			p.result.Incomplete = append(p.result.Incomplete, name)
 		}
+		if p.originals[name].Deleted {
+			p.result.Deleted = append(p.result.Deleted, name)
+		}
 		p.topics[name] = true
 		p.result.CompleteAt[name] = at
 		for n := range view.Topics[name].Partitions {

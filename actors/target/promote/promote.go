@@ -48,6 +48,8 @@ type Result struct {
 	// CompleteAt has the Unix time in milliseconds before which each topic has everything that the source committed, or
 	// 0.
 	CompleteAt map[string]int64 `json:"completeAtMs"`
+	// Deleted lists the unlocked topics that the source had deleted earlier.
+	Deleted []string `json:"deletedTopics,omitempty"`
 	// Incomplete and Locked list the topics that have not had a complete sync cycle. The former were unlocked
 	// nevertheless, and the latter were not.
 	Incomplete []string `json:"incompleteTopics,omitempty"`

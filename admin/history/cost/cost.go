@@ -43,10 +43,19 @@ type Account struct {
 // Removals returns what the incident has removed, in order.
 func (a *Account) Removals() []*Removal { return a.removals }
 
+// countedMoves leaves out the moves that are set apart, unless there are no others.
+func (a *Account) countedMoves() []*move {
+	counted := slices.DeleteFunc(slices.Clone(a.moves), func(m *move) bool { return m.isApart })
+	if len(counted) == 0 {
+		return a.moves
+	}
+	return counted
+}
+
 // Verdicts counts the topics that the incident has moved, by what is known about their loss.
 func (a *Account) Verdicts() map[Verdict]int {
 	counts := map[Verdict]int{}
-	for _, m := range a.moves {
+	for _, m := range a.countedMoves() {
 		counts[m.verdict]++
 	}
 	return counts
@@ -55,7 +64,7 @@ func (a *Account) Verdicts() map[Verdict]int {
 // Loss returns what the incident's moves have left behind.
 func (a *Account) Loss() Cost {
 	total := Cost{Exact: true}
-	for _, m := range a.moves {
+	for _, m := range a.countedMoves() {
 		total.Exact = total.Exact && m.verdict != Open && m.verdict != Restarted
 		for _, p := range m.partitions {
 			total.add(p.loss())
@@ -101,6 +110,7 @@ const (
 // move is the end of a topic's mirroring, by a stop or a promotion.
 type move struct {
 	isPromotion bool
+	isApart     bool // see [Ledger.SetApart]
 	isOver      bool // the topic has been mirrored since
 	verdict     Verdict
 	source      string   // the ID of the cluster that was compared
@@ -130,6 +140,13 @@ type tailKey struct {
 	messages.TopicPartition
 	cluster string
 	start   int64
+}
+
+// SetApart leaves the latest move of a topic out of the loss of its incident, because the source had deleted the topic.
+func (l *Ledger) SetApart(topic string) {
+	if m := l.moves[topic]; m != nil {
+		m.isApart = true
+	}
 }
 
 // NewLedger returns a ledger without history.

@@ -71,10 +71,10 @@ func printStep(b *strings.Builder, step *protection.Step) {
 	}
 }
 
-// printLoss writes what a failover would lose, unless all topics have failed over.
+// printLoss writes what a failover would lose, unless all topics have failed over or been deleted.
 func printLoss(b *strings.Builder, m client.MirrorStatus) {
 	isMirrored := func(p client.DescribedPartition) bool {
-		return p.Protection.Level != protection.FailedOver
+		return p.Protection.Level != protection.FailedOver && !p.Protection.IsDeleted()
 	}
 	if !slices.ContainsFunc(m.Details, isMirrored) {
 		return
@@ -162,6 +162,7 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 		said[f.Clause()] = true
 		said[f.Headline()] = true
 	}
+	delete(said, protection.DeletedOnSource) // it explains the figures in the row
 	unwritable, _ := protection.Find(m.Findings, protection.KindTargetPending)
 	state := func(t client.TopicStatus) string {
 		if unwritable.Names(t.Name) {
@@ -174,7 +175,8 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 	states := map[string]int{}
 	for _, t := range m.Topics {
 		states[state(t)]++
-		if !o.BeforeReport || !said[t.Reason] {
+		hasOwnProblem := !said[t.Reason] && t.Reason != protection.DeletedOnSource
+		if !o.BeforeReport || hasOwnProblem {
 			topics = append(topics, t)
 			names = append(names, t.Name)
 		}
@@ -193,7 +195,8 @@ func formatTopics(m client.MirrorStatus, o Options) string {
 		}
 		level := int64(slices.Index(levels, t.Status))
 		return []int64{
-			screen.If(unwritable.Names(t.Name)), level, screen.If(!said[t.Reason]), t.LastKnownLag, t.RPOMillis,
+			screen.If(unwritable.Names(t.Name)), level, screen.If(t.DeletedAt.IsZero()), screen.If(!said[t.Reason]),
+			t.LastKnownLag, t.RPOMillis,
 		}
 	})
 	var b strings.Builder

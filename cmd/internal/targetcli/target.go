@@ -581,7 +581,13 @@ func DescribePromotion(r *promote.Result) string {
 		}
 	}
 	b.fullTable("PARTITION END-OFFSET COMPLETE-UNTIL", rows)
-	if at := slices.Min(slices.Collect(maps.Values(r.CompleteAt))); at > 0 {
+	counted := maps.Clone(r.CompleteAt)
+	if len(r.Deleted) < len(counted) {
+		for _, topic := range r.Deleted {
+			delete(counted, topic)
+		}
+	}
+	if at := slices.Min(slices.Collect(maps.Values(counted))); at > 0 {
 		b.paragraphf("The target has the source's writes until %s. Later ones may be missing.", formatMillis(at))
 	}
 	b.paragraphf("Consumer groups may repeat work. Transactions can be incomplete; "+
@@ -589,6 +595,7 @@ func DescribePromotion(r *promote.Result) string {
 		plural.Phrase(r.AbortedTransactions, "open one was", "open ones were"))
 	b.linef("New records continue at these offsets. An application that stores offsets outside Kafka skips records " +
 		"if it has read beyond them.")
+	b.list("The source had deleted these topics earlier, so they are complete only until their own times", r.Deleted)
 	b.list("These topics have their earlier records and group offsets, and none of the source's later writes",
 		r.Earlier)
 	b.list("The first copy of these topics has not finished, so they may lack any records and group offsets",

@@ -108,7 +108,7 @@ func verify(ctx context.Context, o Options) ([]compare.Row, error) {
 }
 
 // mirrorTopics returns the mirror's topics that match o.Topics, and the set of compacted topics.
-// It skips the retired topics that it does not name exactly, and lists them in o.Notes.
+// It skips the retired and the deleted topics that it does not name exactly, and lists them in o.Notes.
 func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Topic, map[string]bool, error) {
 	mirror := o.Mirror
 	patterns := o.Topics
@@ -135,6 +135,7 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Top
 	}
 	var topics []compare.Topic
 	var retired []string
+	deleted := deletedOnSource(ctx, cl, mirror)
 	named := want.Names()
 	compacted := map[string]bool{}
 	for _, name := range names {
@@ -144,7 +145,8 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Top
 			if _, ok := listed[name]; !ok {
 				return nil, nil, fmt.Errorf("a node does not know topic %s yet; repeat the command", name)
 			}
-			if listed[name].Retired && !slices.Contains(named, name) {
+			isOver := listed[name].Retired || deleted[name]
+			if isOver && !slices.Contains(named, name) {
 				retired = append(retired, name)
 				continue
 			}
@@ -158,16 +160,34 @@ func mirrorTopics(ctx context.Context, cl *kgo.Client, o Options) ([]compare.Top
 	if len(retired) > 0 {
 		slices.Sort(retired)
 		_, _ = fmt.Fprintf(o.Notes,
-			"Note: skipping %s switched over or retired. To compare one, name it exactly in --topics: %s\n",
+			"Note: skipping %s switched over, retired or deleted on the source. "+
+				"To compare one, name it exactly in --topics: %s\n",
 			plural.Phrase(len(retired), "topic that was", "topics that were"), screen.Names(retired, o.All))
 		if len(topics) == 0 {
-			return nil, nil, fmt.Errorf("nothing to compare: every selected topic of mirror %s is retired", mirror)
+			return nil, nil, fmt.Errorf(
+				"nothing to compare: every selected topic of mirror %s is retired or deleted",
+				mirror,
+			)
 		}
 	}
 	if len(topics) == 0 {
 		return nil, nil, fmt.Errorf("mirror %s has %w %s", mirror, errNoTopics, patterns)
 	}
 	return topics, compacted, nil
+}
+
+// deletedOnSource returns the mirror's topics whose deletion is settled. It returns none if the mirror cannot be
+// described, and the comparison then reports each of them.
+func deletedOnSource(ctx context.Context, cl *kgo.Client, mirror string) map[string]bool {
+	deleted := map[string]bool{}
+	d, err := client.Wrap(cl).DescribeClusterMirrors(ctx, []string{mirror}, client.DescribeOptions{})
+	if err != nil || d.Mirrors[mirror] == nil {
+		return deleted
+	}
+	for _, p := range d.Mirrors[mirror].Partitions {
+		deleted[p.Topic] = p.Protection.IsDeleted()
+	}
+	return deleted
 }
 
 // topicConfigs returns the given configs by topic.

@@ -75,6 +75,12 @@ groups:
         annotations:
           summary: "The group offsets of mirror {{ $labels.mirror }} are ahead of their results, so work may be skipped after a failover."
           runbook_url: docs/how-to/alerts.md#kagamiprogressaheadofresults
+      - alert: KagamiDeletedTopicsKept
+        expr: max by (job, mirror) (kagami_mirror_findings{kind="deleted", severity="note"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.mirror }} keeps copies of topics that the source has deleted. They never expire, so use kagami retire or mirror.topics.ephemeral."
+          runbook_url: docs/how-to/alerts.md#kagamideletedtopicskept
       - alert: KagamiRecordsQuarantined
         expr: sum by (job, instance) (kagami_quarantine_entries) > sum by (job, instance) (kagami_quarantine_entries offset 15m)
         labels: {severity: warning}

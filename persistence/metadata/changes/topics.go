@@ -66,6 +66,7 @@ func (b Batch) ofDesiredState(mirror string, before, now *metadata.Topic) change
 		c.Kind = messages.AuditPause
 	case now.Desired == messages.DesiredStopped:
 		c.Kind = messages.AuditStop
+		c.WasDeleted = now.Start.Deletion.IsSettled()
 		c.Moves = !now.Move.IsZero() && !b.step.Delta.New.Target(mirror).Topic(now).Stage.Ended()
 	case c.Was.Desired == messages.DesiredPaused:
 		c.Kind = messages.AuditResume
