@@ -141,3 +141,29 @@ func TestTargetIsNotBehindWithTheAgeOfADeletedTopic(t *testing.T) {
 	require.Equal(t, Protected, deleted.Through(Copy{End: 5, CompleteAt: 1000}, 5, now, limits).Level)
 	require.Equal(t, CatchingUp, deleted.Through(Copy{}, 5, now, limits).Level, "the target lacks the copy")
 }
+
+func TestRiskOfTheWholeMirrorIsARiskOfEachTopic(t *testing.T) {
+	for name, tc := range map[string]struct {
+		report Report
+		want   Level
+	}{
+		"the target refuses the login": {Report{Findings: []Finding{{Kind: KindTargetLoginFails}}}, AtRisk},
+		"the target is down":           {Report{Findings: []Finding{{Kind: KindTargetDown}}}, AtRisk},
+		"the source refuses the login": {Report{Findings: []Finding{{Kind: KindLoginFails}}}, AtRisk},
+		"old group offsets":            {Report{OffsetsAge: time.Hour}, AtRisk},
+		"other topics may be hidden":   {Report{Findings: []Finding{{Kind: KindTopicsHidden}}}, Protected},
+		"a group":                      {Report{Findings: []Finding{{Kind: KindLiveGroup, Groups: []string{"g"}}}}, Protected},
+		"another topic": {
+			Report{Findings: []Finding{{Kind: KindTargetStalled, Topics: []string{"other"}}}}, Protected,
+		},
+	} {
+		for i := range tc.report.Findings {
+			tc.report.Findings[i].Risk = true
+			tc.report.Findings[i].Text = "a problem"
+		}
+		sum := Summary{Partitions: 1}
+		sum.AddTopic(&tc.report, "t")
+		level, _ := sum.Level()
+		require.Equal(t, tc.want, level, name)
+	}
+}

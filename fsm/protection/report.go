@@ -329,13 +329,23 @@ func (s *Summary) AddTopic(r *Report, topic string) {
 		case f.Kind.has(outage) && f.Risk:
 			s.Risk = ""
 			s.addFinding(f, f.Headline())
-		case f.Names(topic), slices.Contains(f.For, topic), f.Kind == KindTargetStalled && len(f.Topics) == 0:
+		case f.Names(topic), slices.Contains(f.For, topic), f.concernsEveryTopic():
 			if f.Risk && f.Kind.has(cause) {
 				s.Risk = ""
 			}
 			s.addFinding(f, f.Clause())
 		}
 	}
+	if offsets, late := r.offsetsProblem(); late {
+		s.Risk = cmp.Or(s.Risk, offsets)
+	}
+}
+
+// concernsEveryTopic reports whether f is a risk of the whole mirror, such as a target that refuses its login. The
+// check of the topics is an exception, because it finds the topics that are not mirrored.
+func (f Finding) concernsEveryTopic() bool {
+	isNamed := len(f.Topics)+len(f.Groups)+len(f.For)+len(f.TransactionalIDs)+f.Hidden > 0
+	return f.Risk && !isNamed && f.Kind.Check() != CheckTopics
 }
 
 // OutageFinding returns the finding about a source that cannot be read.

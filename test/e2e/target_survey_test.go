@@ -109,6 +109,7 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 	awaitRisk("new logins to the target's active controller")
 	setPassword("broker-user", "second-secret")
 	awaitRisk("new logins to the target's broker")
+	require.Regexp(t, "(?m)^"+topic+" .* at risk$", w.kagami(1, "status"))
 
 	// The failover is not refused. It waits, and finishes once the settings are repaired.
 	require.NoError(t, errors.Join(fix.node.Kill9(), fix.node.Start(w.ctx)))
