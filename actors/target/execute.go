@@ -46,6 +46,8 @@ func (r *run) execute(ctx context.Context, action feed.Action) {
 		r.checkPrefixes(ctx, a)
 	case *feed.Verify:
 		a.Err = r.verify(ctx, a)
+	case *feed.RaiseEpochs:
+		r.raiseEpochs(ctx, a)
 	case *feed.CheckReturn, *feed.SettleLogs, *feed.CopyGroups, *feed.Inspect, *feed.CopyACLs:
 		r.executeForReturn(ctx, action)
 	default:
@@ -101,6 +103,8 @@ func (r *run) executeBriefly(ctx context.Context, action feed.Action) {
 	case *feed.DeleteOriginals:
 		view, _ := r.view.Snapshot()
 		err = r.conn.Cluster.DeleteOriginals(ctx, view)
+	case *feed.ReadEpochs:
+		err = r.readEpochs(ctx, a)
 	case *feed.ReadAccess:
 		err = r.readAccess(ctx, a)
 	case *feed.ChangeAccess:

@@ -4,6 +4,7 @@ package target
 
 import (
 	"context"
+	"slices"
 
 	"kagami/actors/guest"
 	"kagami/cluster/bus"
@@ -71,7 +72,10 @@ func (s *Service) localSwitchoverPlan(ctx context.Context, req furtherDecisions)
 	}
 
 	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
-	for _, f := range waivers.Apply(append(findLateTopics(image, r.stored()), c.findings...)) {
+	r.mu.Lock()
+	ofFeed := r.status.Findings
+	r.mu.Unlock()
+	for _, f := range waivers.Apply(slices.Concat(findLateTopics(image, r.stored()), c.findings, ofFeed)) {
 		if f.Risk {
 			out.Switchover.Risks = append(out.Switchover.Risks, f.String())
 			out.Switchover.Waivers = append(out.Switchover.Waivers, f.Waivers()...)

@@ -123,12 +123,28 @@ func (t Transactions) In(topics []string) (ids []string) {
 // Transactions returns the transactions that are in one of the states. It omits those that the user may not
 // describe. With an error, the result is incomplete.
 func (c *Cluster) Transactions(ctx context.Context, states ...string) (Transactions, error) {
+	ids, err := c.listTransactions(ctx, states, nil)
+	described, describeErr := c.describeTransactions(ctx, ids)
+	found := Transactions{}
+	for _, t := range described {
+		for _, in := range t.Topics {
+			if slices.Contains(states, t.State) && len(in.Partitions) > 0 {
+				found[t.TransactionalID] = append(found[t.TransactionalID], in.Topic)
+			}
+		}
+	}
+	return found, cmp.Or(err, describeErr)
+}
+
+// listTransactions returns the transactional IDs that have one of the states and one of the producer IDs. An empty list
+// matches all.
+func (c *Cluster) listTransactions(ctx context.Context, states []string, producers []int64) (ids []string, _ error) {
 	responses, err := onHosts[*kmsg.ListTransactionsResponse](ctx, c, func() kmsg.Request {
 		list := kmsg.NewPtrListTransactionsRequest()
 		list.StateFilters = states
+		list.ProducerIDFilters = producers
 		return list
 	})
-	var ids []string
 	for _, listed := range responses {
 		if listed == nil {
 			continue
@@ -138,29 +154,27 @@ func (c *Cluster) Transactions(ctx context.Context, states ...string) (Transacti
 			ids = append(ids, t.TransactionalID)
 		}
 	}
-	found, describeErr := c.describeTransactions(ctx, ids, states)
-	return found, cmp.Or(err, describeErr)
+	return ids, err
 }
 
-func (c *Cluster) describeTransactions(ctx context.Context, ids, states []string) (Transactions, error) {
-	found := Transactions{}
+// describeTransactions leaves out the IDs that have expired.
+func (c *Cluster) describeTransactions(
+	ctx context.Context, ids []string,
+) (found []kmsg.DescribeTransactionsResponseTransactionState, _ error) {
 	if len(ids) == 0 {
-		return found, nil
+		return nil, nil
 	}
 	describe := kmsg.NewPtrDescribeTransactionsRequest()
 	describe.TransactionalIDs = ids
 	described, err := request[*kmsg.DescribeTransactionsResponse](ctx, c.client, describe)
 	if err != nil {
-		return found, err
+		return nil, err
 	}
 	for _, t := range described.TransactionStates {
-		if t.ErrorCode != kerr.TransactionalIDNotFound.Code {
+		if t.ErrorCode == 0 {
+			found = append(found, t)
+		} else if t.ErrorCode != kerr.TransactionalIDNotFound.Code {
 			err = cmp.Or(err, codeError("DescribeTransactions", t.ErrorCode, nil))
-		}
-		for _, in := range t.Topics {
-			if slices.Contains(states, t.State) && len(in.Partitions) > 0 {
-				found[t.TransactionalID] = append(found[t.TransactionalID], in.Topic)
-			}
 		}
 	}
 	return found, err

@@ -42,6 +42,7 @@ const (
 	laneAccess
 	laneVerify
 	laneCheck
+	laneEpochs
 	laneCount
 	// laneNone is for a return's verification, which has at most one action for each partition.
 	laneNone

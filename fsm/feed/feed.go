@@ -118,6 +118,7 @@ type Feed struct {
 	originals originals
 	access    accessSync
 	verifier  verifier
+	epochs    epochs
 	returning returning
 	topics    []topic // the topics at the last decision that had a fresh view
 }
@@ -222,6 +223,7 @@ func (p *pass) decideStanding() {
 	p.stepCycle()
 	p.watchEarlierGroups()
 	p.syncAccess()
+	p.raiseEpochs(p.hasEarlierRecords)
 
 	p.verify()
 	p.end()

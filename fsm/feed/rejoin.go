@@ -113,6 +113,7 @@ func (p *pass) readopted(t topic) messages.AdoptedTopic {
 // forgetTopic discards what the feed knows about a topic from before it was taken.
 func (p *pass) forgetTopic(t topic) {
 	delete(p.unlocked, t.there.ID)
+	delete(p.epochs.covered, t.there.ID)
 	for tp := range t.partitions {
 		delete(p.partitions, partitionKey{t.there.ID, tp.Partition})
 	}

@@ -90,6 +90,7 @@ func (p *returnPass) decideReturn() {
 	p.passLogStarts()
 	p.verifyAll()
 	p.measureCopies()
+	p.raiseEpochs(func(topic) bool { return p.hasCaughtUpOnce() })
 
 	switch step := p.Stored.Step(); {
 	case step == messages.ReturnReleasing:
@@ -103,6 +104,8 @@ func (p *returnPass) decideReturn() {
 		p.fenceWrites()
 	}
 }
+
+func (p *returnPass) hasCaughtUpOnce() bool { return !p.returning.caughtUpAt.IsZero() }
 
 // lastCheck returns nil unless the clusters have been compared since the operator's last request.
 func (p *returnPass) lastCheck() *CheckReturn {
@@ -151,7 +154,8 @@ func (p *returnPass) fenceWrites() {
 
 	hasPassed := last.Err == nil && p.Now.Sub(p.returning.checkedAt) <= switchCheckInterval
 	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
-	if !hasPassed || !p.allCopies(isReady) {
+	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
+	if !hasPassed || !hasRaisedEpochs || !p.allCopies(isReady) {
 		return
 	}
 
@@ -200,7 +204,7 @@ func (p *returnPass) drain() {
 		})
 		p.store(messages.ChangeTarget{
 			Topics: p.storedTopics(namesOf(slices.Values(p.topics)), messages.TargetReleasing),
-			Notes:  r.groups.Notes,
+			Notes:  slices.Concat(r.groups.Notes, p.epochs.describeRisks()),
 			Return: &messages.ReturnChange{Holdings: holdings},
 		})
 	}
@@ -270,7 +274,8 @@ func (p *returnPass) describeReturn() (s Status) {
 		}
 	}
 
-	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin
+	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin && !p.epochs.awaited
+	s.Findings = p.epochs.findings
 	for _, f := range report.describeGuest() {
 		s.Problem = cmp.Or(s.Problem, f.Text)
 	}

@@ -181,6 +181,10 @@ func (s *simulation) executeOnKafka(action Action) error {
 			}
 		}
 		s.alterConfigs(a, a.Changes)
+	case *ReadEpochs:
+		return s.readEpochs(a)
+	case *RaiseEpochs:
+		s.raiseEpochs(a)
 	case *ReadAccess:
 		a.Source.ACLs, a.There.ACLs = s.acls, slices.SortedFunc(maps.Keys(k.acls), messages.ACL.Compare)
 		a.There.ACLs = append(a.There.ACLs, s.staleACLs...)

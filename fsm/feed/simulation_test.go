@@ -121,6 +121,7 @@ type simulation struct {
 	quarantined map[string]bool
 
 	returning returnModel
+	producer  producerModel
 }
 
 func newSimulation(t *testing.T, seed uint64) *simulation {

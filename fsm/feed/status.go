@@ -69,6 +69,7 @@ func (p reporter) describe() Status {
 
 	hasSeenGroups := !s.CycleAt.IsZero() && (p.earlier.checked || !p.adoption.truncates)
 	s.Checked = !p.access.syncedAt.IsZero() && (hasSeenGroups || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
+	s.Checked = s.Checked && !p.epochs.awaited
 
 	for _, t := range p.topics {
 		if t.isManaged() {
@@ -105,6 +106,7 @@ func (p reporter) describe() Status {
 	}
 
 	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.describeUndeletable(), p.access.findings)
+	s.Findings = append(s.Findings, p.epochs.findings...)
 	if len(s.Topics) > 0 {
 		s.Findings = append(s.Findings, p.cycles.findings()...)
 	}

@@ -297,8 +297,10 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindTargetBehind, level: Risk,
-		meaning: "The target lacks records that were mirrored from it. If it was restored from a backup, it " +
-			"would issue their producer IDs again, so delete the topics there first.",
+		meaning: "The target lacks records that were mirrored from it. After a power failure, it gets them back, " +
+			"and Kagami [raises the producer epochs](../design/reversal.md#producer-epochs) that it has lost. " +
+			"If it was restored from a backup, it would issue their producer IDs again, " +
+			"so delete the topics there first.",
 	},
 	{
 		kind: KindOwnRecords, level: Loss,

@@ -86,9 +86,11 @@ func (j *judge) logs() {
 	}
 
 	j.addTopics(KindTargetBehind, j.topicsThat(func(t *Topic) bool { return t.Log.Behind }),
-		"the target lacks records that were mirrored from it. That is harmless after a power failure or an unclean "+
-			"election. If it was restored from a backup, it will issue their producer IDs again and drop those "+
-			"producers' first batches as duplicates, so save what you need and delete these topics there first")
+		"the target lacks records that were mirrored from it. After a power failure or an unclean election, "+
+			"it gets them back, and Kagami raises the producer epochs that it has lost with them, which needs "+
+			"DESCRIBE and WRITE on their transactional IDs. If it was restored from a backup, it will issue "+
+			"their producer IDs again and drop those producers' first batches as duplicates, "+
+			"so save what you need and delete these topics there first")
 	j.writers()
 	j.transactions()
 }

@@ -101,6 +101,7 @@ const (
 	KindTargetMembers          Kind = "target-members"
 	KindTargetMoved            Kind = "target-moved"
 	KindTargetPending          Kind = "target-pending"
+	KindTargetProducers        Kind = "target-producers"
 	KindTargetPromoted         Kind = "target-promoted"
 	KindTargetOutOfSync        Kind = "target-out-of-sync"
 	KindTargetSkipped          Kind = "target-skipped"

@@ -453,6 +453,17 @@ var kindTable = []kindInfo{
 		kind: KindTransactionsUnreadable, check: CheckTransactions, severity: note,
 		meaning: "The source denies READ on its internal topics, so there can be no consistent point.",
 	},
+	{
+		kind:     KindTargetProducers,
+		check:    CheckTransactions,
+		severity: riskOrNote,
+		waivable: true,
+		traits:   ofTarget | affectsWork,
+		meaning: "The target has lost writes, and Kagami cannot " +
+			"[raise the epoch](../design/reversal.md#producer-epochs) of a transactional ID there, " +
+			"so its producer would fail. If you give the producer a new ID instead, waive " +
+			"the risk. It is a note if the guest's user may not describe the IDs.",
+	},
 
 	{
 		kind: KindUsersMissing, check: CheckUsers, severity: risk, waivable: true,

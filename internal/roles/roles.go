@@ -98,7 +98,10 @@ func Guest() Role {
 		},
 		{Type: messages.ACLGroup, Name: messages.ACLWildcard, Further: ops(messages.ACLRead, messages.ACLAlterConfigs)},
 		{Type: messages.ACLGroup, Name: messages.OriginalsGroup, Further: ops(messages.ACLDelete)},
-		{Type: messages.ACLTransactionalID, Name: messages.ACLWildcard, Further: ops(messages.ACLDescribe)},
+		{
+			Type: messages.ACLTransactionalID, Name: messages.ACLWildcard,
+			Further: ops(messages.ACLDescribe, messages.ACLWrite), // to raise the epochs that the cluster has lost
+		},
 	}
 }
 

@@ -10,10 +10,11 @@ import (
 	"kagami/messages/sources"
 )
 
-// The errors that a request wraps if the user lacks a permission on a topic or a group.
+// The errors that a request wraps if the user lacks a permission on a topic, a group or a transactional ID.
 var (
-	ErrTopicDenied error = kerr.TopicAuthorizationFailed
-	ErrGroupDenied error = kerr.GroupAuthorizationFailed
+	ErrTopicDenied           error = kerr.TopicAuthorizationFailed
+	ErrGroupDenied           error = kerr.GroupAuthorizationFailed
+	ErrTransactionalIDDenied error = kerr.TransactionalIDAuthorizationFailed
 )
 
 // ErrDenied means that the user lacks an ACL on the cluster.
