@@ -249,7 +249,8 @@ func (s *session) describeMissing() (findings []protection.Finding) {
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		t := s.image.Topic(name)
-		if _, has := s.stored[name]; !has && t != nil && t.Desired != messages.DesiredStopped {
+		isInUse := t != nil && t.Desired != messages.DesiredStopped && !t.Start.Deletion.IsSettled()
+		if _, has := s.stored[name]; !has && isInUse {
 			why := s.explain(name)
 			byCause[why] = append(byCause[why], name)
 		}

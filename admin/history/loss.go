@@ -15,8 +15,8 @@ import (
 type Loss struct {
 	Partitions int   `json:"partitions"`
 	StoppedAt  int64 `json:"stoppedAtMs"` // when the last partition stopped
-	// Deleted counts the partitions of topics that the source had deleted earlier. Records, Unbounded, CompleteAt and
-	// WindowMillis leave them out, unless there are no others.
+	// Deleted counts the partitions of topics that the source had deleted earlier. Records, Unbounded, CompleteAt,
+	// WindowMillis and Inconsistent leave them out, unless there are no others.
 	Deleted int `json:"deletedPartitions,omitempty"`
 	// Records is the sum of the last known lags, and RolledBack counts the copied records that a rollback made
 	// unreadable.
@@ -88,6 +88,7 @@ func (l *Loss) forgetDeleted() {
 	if l.Deleted == l.Partitions {
 		l.Records = 0
 		l.Unbounded = 0
+		l.Inconsistent = 0
 		l.CompleteAt = 0
 		l.WindowMillis = 0
 	}

@@ -221,6 +221,7 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	report.addPoints(own)
 	report.addWarnings(m)
 	report.addRewind(rewind)
+	report.excuseDeleted()
 	report.addWarnings(after)
 	if err := op.awaitTarget(ctx, m, after, report); err != nil {
 		return nil, err

@@ -406,3 +406,11 @@ func (r *Report) addPoints(after client.MirrorStatus) {
 		}
 	}
 }
+
+// excuseDeleted removes the deleted topics from r.Inconsistent. They have no point, because no transaction uses them.
+func (r *Report) excuseDeleted() {
+	_, deleted := r.SplitTopics()
+	r.Inconsistent = slices.DeleteFunc(r.Inconsistent, func(name string) bool {
+		return slices.ContainsFunc(deleted, func(t TopicReport) bool { return t.Name == name })
+	})
+}

@@ -185,3 +185,18 @@ func TestDoubtfulDeletionsAreRisks(t *testing.T) {
 		})
 	}
 }
+
+func TestDeletedTopicWithTransactionsCastsNoDoubtOnTheOthers(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		a, b := mirroredSites(t)
+		startProcessor(t, a, b, nil).session.Close()
+		a.deleteTopics("state")
+		time.Sleep(3 * time.Minute)
+		require.NotContains(t, b.kagami(exitOK, "", "status"), "no consistent point")
+		nodetest.Stop(t, a.node)
+		b.awaitStatus(exitFailed, "the source is down")
+		require.WithinDuration(t, time.Now(), b.mirrorStatus().MissingAfter, time.Minute)
+		out := b.kagami(exitOK, "", "failover --yes", "topics out, t: at the consistent point")
+		require.NotContains(t, out+b.kagami(exitOK, "", "audit --mirror m"), "NOT ")
+	})
+}
