@@ -22,6 +22,8 @@ type incident struct {
 	canStrike   func(*operator) bool
 	only        standbyMode // empty for both
 	needsWindow bool
+	// needsTransactions makes the applications use them, whatever the seed.
+	needsTransactions bool
 }
 
 func (i incident) appliesTo(mode standbyMode) bool { return i.only == "" || i.only == mode }
@@ -38,6 +40,7 @@ var incidents = []incident{
 	{name: "a topic is retired", cause: (*operator).retireTopic, canStrike: allProtected},
 	{name: "the source dies", cause: (*operator).loseSource, canStrike: restProtected},
 	{name: "the source dies twice", cause: (*operator).loseSourceTwice, canStrike: allProtected},
+	{name: "a power failure", cause: (*operator).losePower, canStrike: allProtected, needsTransactions: true},
 	{name: "a topic is recreated", cause: (*operator).recreateOnSource, canStrike: restProtected},
 	{name: "a partial move", cause: (*operator).moveOneTopic, canStrike: restProtected},
 	{name: "a switchover with restarts", cause: (*operator).switchOverWithRestarts, canStrike: allProtected},
@@ -116,6 +119,31 @@ func (o *operator) loseSourceTwice() {
 	o.awaitAudited("target lost", before)
 	o.revive(lost)
 	o.awaitAudited("target regained", before)
+}
+
+// losePower makes the source lose its last writes, with their group offsets and producer epochs. The standby has most
+// of them, and the rest are lost for good.
+func (o *operator) losePower() {
+	source := o.source()
+	o.awaitWrites()
+	syncedAt := time.Now()
+	synced, err := source.kafka.Sync(1)
+	require.NoError(o.t, err)
+	copiedUntil := time.Now().Add(time.Duration(5+o.random.IntN(10)) * time.Second)
+	o.watchUntil("unsynced writes on the standby", func() bool {
+		return everyService(o.live(), func(s *service) bool { return s.safeUntil.After(copiedUntil) })
+	})
+
+	o.kill(source)
+	require.NoError(o.t, source.kafka.LosePower(1, synced))
+	for _, s := range o.live() {
+		s.mark(syncedAt, func(r *serviceRecord) { r.destroyed = true })
+	}
+	o.leave(source)
+	for _, s := range o.live() {
+		s.lastArrival().isUncomparable = true
+	}
+	o.revive(source)
 }
 
 // loseNewSource kills C right after the reversal, when A still has the usable copy.

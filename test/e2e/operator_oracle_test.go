@@ -7,6 +7,7 @@ package e2e
 //   - The advised commands succeed, and lead to topics that are writable on A and protected by their original standby.
 //     [operator.excuse] has the causes for which a command may have to be repeated.
 //   - Writes move only to the destination that a command names, and no running application has a write rejected.
+//     That includes the first transaction after a move, whose producer keeps its transactional ID.
 //   - Apart from a former source that has yet to be reversed, only the cluster to which the writes belong accepts them.
 //   - While one topic is restored to A or rewound, the others keep their standby.
 //   - An acknowledged record stays at its offset, unless a failover has announced its loss and no status has called it

@@ -116,7 +116,8 @@ func runOperatorSeed(t *testing.T, seed int, clusters []*site) {
 		}
 	}
 	o := newOperator(t, start.nodes, random, clusters)
-	o.withTransactions = start.withTransactions
+	o.withTransactions = start.withTransactions ||
+		slices.ContainsFunc(chosen, func(i incident) bool { return i.needsTransactions })
 	o.protect(seed, slices.ContainsFunc(chosen, func(i incident) bool { return i.needsWindow }))
 	for n, i := range chosen {
 		// How often the operator draws a number depends on the timing, which must not change the next incident.

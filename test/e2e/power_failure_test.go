@@ -27,8 +27,8 @@ func TestTransactionalProducersStartOnASourceThatLostWrites(t *testing.T) {
 		version    kafka.Version
 		withTarget bool
 	}{
-		"return":                        {version: kafka.Latest},
-		"reversal":                      {version: kafka.Latest, withTarget: true},
+		"return":                {version: kafka.Latest},
+		"reversal":              {version: kafka.Latest, withTarget: true},
 		"transaction version 1": {version: kafka.V39},
 	} {
 		t.Run(name, func(t *testing.T) {
