@@ -249,6 +249,9 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 			s.lastArrival().isUncomparable = true
 		}
 	}
+	if line.verb() == "target remove" { // an earlier reversal would begin a new return, with its outdated list of topics
+		o.repeatable = slices.DeleteFunc(o.repeatable, func(l commandLine) bool { return l.verb() == "reverse" })
+	}
 	o.expectMove(line, isExplained && step.GivesUpRecords)
 	if limit < commandLimit {
 		o.inDoubt = true
