@@ -22,7 +22,7 @@ type ProposerOptions struct {
 	InFlightBytesMax int // limit on bytes neither acknowledged nor delivered; default 2 MiB
 	// SmallInFlightMax controls batching. Once this many messages are in flight, entries wait until
 	// they fill a whole message. That saves work under load, because the NATS servers' cost depends
-	// mostly on the number of messages. Default 1.
+	// mostly on the number of messages. Overtaken messages do not count. Default 1.
 	SmallInFlightMax int
 	UnappliedMax     int // limit on messages sent since the oldest undelivered one; default 16384
 	// Window limits the bytes in flight across all proposers of a node. If it is nil, the proposer
@@ -48,8 +48,8 @@ type Ticket uint64
 // concurrent use.
 //
 // Next batches queued entries into a message, which is in flight until it is acknowledged (Acked)
-// or delivered (Applied). A message reported as Lost is resent with the same bytes before any new
-// one, so messages can be stored out of order.
+// or delivered (Applied). A message reported as Lost or Overtaken is resent with the same bytes before
+// any new one, so messages can be stored out of order.
 //
 // Add returns a Ticket for each entry, and every ticket completes exactly once. Applied returns the
 // tickets whose outcome is known. Skipped and Acked return the tickets whose outcome will never be
@@ -74,7 +74,7 @@ type Proposer struct {
 	sentHead        int
 	firstSent       uint64 // number of the message at sentHead
 	unacked         int    // bytes of the messages that are in flight or lost
-	unackedMessages int
+	unackedMessages int    // number of those messages, without the overtaken ones
 	// starved is the size of the next message if that message has to wait because the node has too
 	// many bytes in flight. Otherwise it is 0.
 	starved   int
@@ -104,6 +104,8 @@ type sentMessage struct {
 	live     int      // number of tickets that are not abandoned
 	sequence uint64   // stream sequence from the acknowledgement
 	state    sentState
+	// overtaken is set once the stream has delivered a later heartbeat instead of this message.
+	overtaken bool
 }
 
 type sentState uint8
@@ -238,15 +240,20 @@ func (p *Proposer) Next() (number uint64, payload []byte, ok bool) {
 // node-wide limit on bytes in flight, or 0. Call Next again once the message fits that limit.
 func (p *Proposer) Starved() int { return p.starved }
 
-// addInFlight adds a message to the in-flight totals, or removes it if bytes is negative.
+// addInFlight adds a new message to the in-flight totals.
 func (p *Proposer) addInFlight(bytes int) {
 	p.unacked += bytes
-	if bytes > 0 {
-		p.unackedMessages++
-	} else {
+	p.unackedMessages++
+	p.opts.Window.add(bytes)
+}
+
+// removeInFlight removes a message from the in-flight totals.
+func (p *Proposer) removeInFlight(m *sentMessage) {
+	p.unacked -= m.size
+	if !m.overtaken {
 		p.unackedMessages--
 	}
-	p.opts.Window.add(bytes)
+	p.opts.Window.add(-m.size)
 }
 
 // buildMessage builds a message from the oldest queued entries, with at most one per partition. A
@@ -328,7 +335,7 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 		return nil
 	}
 
-	p.addInFlight(-m.size)
+	p.removeInFlight(m)
 	m.payload = nil
 	m.sequence = sequence
 	m.state = sentAcked
@@ -340,10 +347,32 @@ func (p *Proposer) Acked(number, sequence uint64) (unknown []Ticket) {
 }
 
 // Lost schedules a message for resending, because the stream may not have stored it. Lost reports
-// whether the message was in flight.
+// whether the message was in flight. It ignores a message that was overtaken, which only Overtaken
+// resends from then on. Otherwise the timeout of each of its copies would cause yet another copy.
 func (p *Proposer) Lost(number uint64) bool {
 	m := p.findSent(number)
-	if m == nil || m.state != sentInFlight {
+	return m != nil && !m.overtaken && p.resend(number, m)
+}
+
+// Overtaken is like Lost for a message that was sent before a heartbeat that the stream has
+// delivered. The stream works, but this message may take arbitrarily long, so the entries of other
+// partitions no longer wait for it. Call Overtaken again after each later heartbeat.
+func (p *Proposer) Overtaken(number uint64) bool {
+	m := p.findSent(number)
+	if m == nil || m.state == sentAcked {
+		return false
+	}
+	if !m.overtaken {
+		m.overtaken = true
+		p.unackedMessages--
+	}
+	return p.resend(number, m)
+}
+
+// resend schedules a message for resending, or drops it if all its entries are abandoned. It returns
+// false unless the message was in flight.
+func (p *Proposer) resend(number uint64, m *sentMessage) bool {
+	if m.state != sentInFlight {
 		return false
 	}
 
@@ -431,7 +460,7 @@ func (p *Proposer) completeMessage(m *sentMessage) (unknown []Ticket) {
 
 func (p *Proposer) markDone(m *sentMessage) {
 	if m.state != sentAcked {
-		p.addInFlight(-m.size)
+		p.removeInFlight(m)
 	}
 	*m = sentMessage{state: sentDone}
 	p.unapplied--

@@ -352,7 +352,7 @@ func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 				stream = append(stream, number)
 				p.Lost(number)
 			default:
-				p.Lost(number)
+				p.Overtaken(number)
 			}
 		case 7:
 			if len(stream) > 0 {
@@ -377,7 +377,7 @@ func runRandomProposerEvents(t *testing.T, rnd *rand.Rand) {
 	}
 	entries, waiting := p.Len()
 	messages, flight := p.InFlight()
-	if len(open) > 0 || entries+waiting+messages+flight+len(p.where) > 0 {
+	if len(open) > 0 || entries+waiting+messages+flight+len(p.where) > 0 || p.unackedMessages != 0 {
 		t.Errorf("%d tickets open, %d entries (%d bytes), %d messages (%d bytes) left",
 			len(open), entries, waiting, messages, flight)
 	}

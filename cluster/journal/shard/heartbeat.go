@@ -124,7 +124,7 @@ func (s *Shard) pollLeaderLoop(ctx context.Context) {
 // receiveHeartbeat handles the delivery of one of this node's heartbeats. It records the time at
 // which the heartbeat was sent, because an old heartbeat that arrives after a pause does not prove
 // that the stream is reachable now. Earlier messages that are still in flight are assumed lost and
-// are resent, which is harmless if they were only late.
+// are resent, which is harmless if they were only late. Later messages no longer wait for them.
 func (s *Shard) receiveHeartbeat(number uint64) {
 	s.mu.Lock()
 	i := 0
@@ -138,7 +138,7 @@ func (s *Shard) receiveHeartbeat(number uint64) {
 	b := s.heartbeats[i]
 	s.heartbeats = append(s.heartbeats[:0], s.heartbeats[i+1:]...)
 	s.backoff = 0 // the stream is accepting messages again
-	lost := slices.DeleteFunc(b.before, func(message uint64) bool { return !s.proposer.Lost(message) })
+	lost := slices.DeleteFunc(b.before, func(message uint64) bool { return !s.proposer.Overtaken(message) })
 	s.mu.Unlock()
 	s.heartbeatAt.Store(max(s.heartbeatAt.Load(), b.at))
 	if s.link.Load() != linkUp {

@@ -196,6 +196,64 @@ func TestMessageThatStaysPendingDoesNotBlockLaterOnes(t *testing.T) {
 	})
 }
 
+// delayingStream holds back every copy of the messages for partitions above 0 until release is closed. Their
+// acknowledgements time out meanwhile.
+type delayingStream struct {
+	*journaltest.Stream
+	release chan struct{}
+	copies  atomic.Int32
+}
+
+func (s *delayingStream) Publish(id string, payload []byte, done func(uint64, error)) {
+	if m, _ := journal.Parse(payload); len(m.Entries) == 0 || m.Entries[0].Key.Partition == 0 {
+		s.Stream.Publish(id, payload, done)
+		return
+	}
+	s.copies.Add(1)
+	go func() {
+		select {
+		case <-s.release:
+			s.Stream.Publish(id, payload, done)
+		case <-time.After(3 * time.Second):
+			done(0, messages.ErrTimedOut)
+			<-s.release
+			s.Stream.Publish(id, payload, func(uint64, error) {})
+		}
+	}()
+}
+
+func TestDelayedMessagesDoNotHoldUpOtherPartitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const delayed, seconds = 10, 20
+		stream := &delayingStream{Stream: journaltest.NewStream(), release: make(chan struct{})}
+		release := sync.OnceFunc(func() { close(stream.release) })
+		s := startShard(t, stream)
+		var waiting sync.WaitGroup
+		defer waiting.Wait()
+		defer release()
+		propose := func(partition int32, limit time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), limit)
+			defer cancel()
+			_, err := s.Propose(ctx, NewProposal(), journal.Entry{
+				Key: messages.PartitionKey{Partition: partition}, Op: journal.Operation{Kind: journal.OpClaim},
+			})
+			return err
+		}
+		for second := range int32(seconds) {
+			next := time.After(time.Second)
+			limit := time.Millisecond
+			if second < delayed {
+				waiting.Go(func() { assert.NoError(t, propose(second+1, time.Minute)) })
+				synctest.Wait()
+				limit = time.Second // a heartbeat has to overtake the message first
+			}
+			require.NoError(t, propose(0, limit), "second %d", second)
+			<-next
+		}
+		require.LessOrEqual(t, stream.copies.Load(), int32(delayed*seconds*2), "at most one copy per heartbeat")
+	})
+}
+
 // A heartbeat that is delivered late proves only that the stream was reachable when the heartbeat
 // was sent, so the shard records the send time.
 func TestHeartbeatAgeCountsFromSendTime(t *testing.T) {
@@ -236,10 +294,15 @@ func (s *countingStream) Publish(id string, payload []byte, done func(uint64, er
 	s.Stream.Publish(id, payload, done)
 }
 
-// startCountingShard returns a data shard with the default timers of a node.
 func startCountingShard(t *testing.T) (*Shard, *countingStream) {
 	t.Helper()
 	stream := &countingStream{Stream: journaltest.NewStream()}
+	return startShard(t, stream), stream
+}
+
+// startShard returns a data shard with the default timers of a node.
+func startShard(t *testing.T, stream journal.OrderedStream) *Shard {
+	t.Helper()
 	set, err := Open(t.Context(), emptyNode{}, Options{
 		Node: 1, Incarnation: messages.NewTopicID(), Shards: 1, Logger: zap.NewNop(),
 		HeartbeatInterval: 500 * time.Millisecond, IsolatedAfter: 2500 * time.Millisecond, TrimInterval: time.Hour,
@@ -253,7 +316,7 @@ func startCountingShard(t *testing.T) (*Shard, *countingStream) {
 	require.NoError(t, err)
 	t.Cleanup(set.Close)
 	set.Start(0, resolvingNode{})
-	return set.Shard(0), stream
+	return set.Shard(0)
 }
 
 func TestOtherMessagesReplaceHeartbeats(t *testing.T) {

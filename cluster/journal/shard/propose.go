@@ -245,9 +245,8 @@ func (s *Shard) handlePublishResult(number, sequence uint64, err error) {
 			fmt.Errorf("%w: %w: %w", messages.ErrNotLeader, ErrUnknownOutcome, err))
 	case errors.Is(err, messages.ErrTooLarge):
 		s.failLocked(s.proposer.Rejected(number), err)
-	default:
+	case s.proposer.Lost(number):
 		retried = !s.closed
-		s.proposer.Lost(number)
 		s.backoff = min(max(2*s.backoff, resendBackoffMin), resendBackoffMax)
 	}
 	s.mu.Unlock()
