@@ -24,6 +24,7 @@ import (
 	"kagami/fsm/protection"
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
@@ -280,6 +281,12 @@ func (n *securedNode) useWithoutACLs(timeout time.Duration) {
 	})
 }
 
+func (n *securedNode) grantRole(user string, role roles.Role) {
+	for _, a := range role.ACLs(messages.ACLUserPrefix + user) {
+		nodetest.CreateACLs(n.t, n.admin, nodetest.Allow(user, a.Type, a.Name, a.Operation))
+	}
+}
+
 func grantsOfAlice() []kmsg.CreateACLsRequestCreation {
 	return []kmsg.CreateACLsRequestCreation{
 		nodetest.Allow("alice", messages.ACLTopic, "t", messages.ACLRead),
@@ -314,6 +321,9 @@ func TestResourcesThatNobodyMayUseHereAreARisk(t *testing.T) {
 				if tc.granted {
 					nodetest.CreateACLs(t, src.admin, grantsOfAlice()...)
 				}
+				dst.grantRole("oncall", roles.OnCall())
+				dst.grantRole("reader", roles.Mirror())
+				dst.grantRole("guest", roles.Guest())
 				dst.mirror("m", src, tc.mirror...)
 				want := []string{"acl-missing-topic", "acl-missing-group", "acl-missing-transaction"}
 				require.ElementsMatch(t, want, dst.risksAfterSync("m"))

@@ -15,6 +15,7 @@ import (
 	"kagami/fsm/feed"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence/metadata"
@@ -159,10 +160,11 @@ func summarizeACLs(v feed.AccessViews, copies map[messages.TargetCopy]messages.C
 		if a.Permission == messages.ACLDeny && (state == "" || state == messages.CopyKept) {
 			denials = append(denials, a)
 		}
-		pattern := messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}
-		guarded[pattern] = true
-		if a.AllowsUse() && !slices.Contains(v.Privileged, strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)) {
-			granted[pattern] = true
+		guarded[messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}] = true
+	}
+	for _, a := range roles.ApplicationGrants(v.There.ACLs) {
+		if !slices.Contains(v.Privileged, strings.TrimPrefix(a.Principal, messages.ACLUserPrefix)) {
+			granted[messages.ACL{Type: a.Type, Pattern: a.Pattern, Name: a.Name}] = true
 		}
 	}
 

@@ -10,6 +10,7 @@ import (
 
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
@@ -33,4 +34,11 @@ func TestUnreachableSourceRaisesNoRiskAboutUsers(t *testing.T) {
 	_, err = source.ScramUsers(ctx)
 	require.False(t, describeUncompared(err).Risk, err)
 	require.True(t, describeUncompared(messages.ErrClusterNotAuthorized).Risk)
+}
+
+func TestGrantsOfOperatorsOnTheTargetAreNotTheApplications(t *testing.T) {
+	views := feed.AccessViews{There: feed.Grants{ACLs: roles.Guest().ACLs("User:another-guest")}}
+	summary := summarizeACLs(views, nil)
+	require.Empty(t, summary.Granted)
+	require.NotEmpty(t, summary.Guarded)
 }

@@ -1,5 +1,6 @@
 // Package roles lists the ACLs of the users that a mirror needs. kagami acl grant creates them. A mirror's checks name
-// the missing ones of the mirror, and the plan of a target those of the guest.
+// the missing ones of the mirror, and the plan of a target those of the guest. [ApplicationGrants] tells such
+// ACLs from those of applications.
 package roles
 
 import (

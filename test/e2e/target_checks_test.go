@@ -82,6 +82,46 @@ func TestTargetThatWouldRefuseTheApplicationsIsARisk(t *testing.T) {
 	w.awaitOutput("than the target allows", 1, "check")
 }
 
+func TestGrantsToOperatorsDoNotHideThatApplicationsWouldBeRefused(t *testing.T) {
+	t.Parallel()
+	const topic, group = "ungranted-orders", "ungranted-shop"
+	const topicRisk, groupRisk = " allows reading or writing", " allows joining or committing"
+	strict := func() map[string]string {
+		return settings("authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS")
+	}
+	fix := newFixture(t, NodeOptions{Properties: strict()})
+	fix.createTopic(topic, 1, 1)
+	testkit.Await(t, "a commit", func() error {
+		return fix.a.Admin.CommitAllOffsets(fix.ctx, group, kadm.OffsetsList{{Topic: topic, LeaderEpoch: -1}}.Offsets())
+	})
+	fix.createMirror("m")
+	w := fix.forTarget("m", kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID, Properties: strict()}))
+	onKagami := func(code int, args ...string) string {
+		res, err := Run(w.ctx, "kagami", append(args, "--bootstrap-server", w.bootstrap())...)
+		require.NoError(t, err)
+		require.Equal(t, code, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+		return res.Stdout
+	}
+	onKagami(0, "acl", "grant", "oncall", "User:oncall")
+	for _, role := range []string{"mirror", "guest"} {
+		onKagami(0, "acl", "grant", role, "User:"+role)
+		w.onC(0, "acl", "grant", role, "User:"+role)
+	}
+	grant := []string{"acl", "add", "--allow-principal", "User:shop", "--consumer", "--topic", topic, "--group", group}
+
+	w.kagami(0, "mirror", "start", "--topics", topic)
+	w.awaitOutput("no ACL here"+topicRisk, 1, "check")
+	w.awaitOutput("no ACL here"+groupRisk, 1, "check")
+	onKagami(0, grant...)
+	w.awaitProtected()
+
+	w.kagami(0, "target", "add", "--yes", acceptAnyRisk, w.settings)
+	w.awaitOutput("no ACL on the target"+topicRisk, 1, "check")
+	w.awaitOutput("no ACL on the target"+groupRisk, 1, "check")
+	w.onC(0, grant...)
+	w.awaitProtected()
+}
+
 func TestTargetGetsMinInSyncReplicasAndProgressAfterRecords(t *testing.T) {
 	t.Parallel()
 	const rows, strict, late, progress = "cdc-rows", "cdc-strict", "cdc-late", "cdc-connect-offsets"

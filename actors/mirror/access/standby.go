@@ -3,6 +3,7 @@ package access
 import (
 	"kagami/fsm/protection"
 	"kagami/internal/config"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -61,11 +62,11 @@ func (j *judgement) standbyACLs() (grants, all []messages.ACL) {
 		all = append(all, a.ACL)
 		applies := len(a.Mirrors) == 0 ||
 			(j.image.HasSource(a.Mirrors, j.source) && a.Principal != messages.ACLUserPrefix+j.seen.own)
-		if applies && a.AllowsUse() {
+		if applies {
 			grants = append(grants, a.ACL)
 		}
 	}
-	return grants, all
+	return roles.ApplicationGrants(grants), all
 }
 
 // settings returns the standby's broker configs, given the static ones of this node.
