@@ -22,7 +22,9 @@ import (
 func TestKafkaCleansAndRecoversLogsWithTheMarker(t *testing.T) {
 	for _, version := range []kafka.Version{kafka.V39, kafka.V44} {
 		t.Run(string(version), func(t *testing.T) {
-			const jumped, compacted, copied = "marked-jump", "marked-compact", 20
+			const copied = 20
+			prefix := "marked-" + string(version[0]) // the tests share the source
+			jumped, compacted := prefix+"-jump", prefix+"-compact"
 			fix := newFixture(t, NodeOptions{})
 			fix.createTopic(jumped, 1, 1)
 			fix.createTopic(compacted, 1, 1, "cleanup.policy=compact")
@@ -37,7 +39,7 @@ func TestKafkaCleansAndRecoversLogsWithTheMarker(t *testing.T) {
 				Version: version, ClusterID: kafka.OtherClusterID,
 				Properties: settings("log.cleaner.enable=true", "log.cleaner.backoff.ms=200"),
 			})
-			w := fix.addTarget(c, "marked-", acceptAnyRisk)
+			w := fix.addTarget(c, prefix, acceptAnyRisk)
 			w.kagami(0, "failover", "--yes")
 			for _, topic := range []string{jumped, compacted} {
 				log, err := readLog(filepath.Join(c.LogDir(1), topic+"-0"))
