@@ -29,6 +29,7 @@ func commandDecoders() map[string]func(d *json.Decoder) (Command, error) {
 		"UpdateMirrorState":    decodeCommand[UpdateMirrorState],
 		"UpdateTopicStarts":    decodeCommand[UpdateTopicStarts],
 		"UpdateOldSources":     decodeCommand[UpdateOldSources],
+		"AddRewoundGroups":     decodeCommand[AddRewoundGroups],
 		"UndoFailover":         decodeCommand[UndoFailover],
 		"BumpLeaderEpochs":     decodeCommand[BumpLeaderEpochs],
 		"AllocateProducerIDs":  decodeCommand[AllocateProducerIDs],

@@ -40,6 +40,7 @@ func TestForwardedCommandRoundTrip(t *testing.T) {
 		UpdateMirrorState{Mirror: "m", Outage: &SourceOutage{}, Started: true},
 		UpdateOldSources{Topics: []OldSourceUpdate{{Topic: "t", OldSource: OldSource{Groups: map[string]OffsetSum{}}}}},
 		UndoFailover{Start: StartMirrorTopics{Mirror: "dr"}, StoppedAt: map[string]int64{"t": 1}},
+		AddRewoundGroups{Topics: map[string]RewoundGroups{"t": {"g"}}},
 		UpdateTopicStarts{Topics: []StartUpdate{{Topic: "t", SourceID: TopicID{2}, OffsetsCopied: 7}}},
 		BumpLeaderEpochs{Bumps: []EpochBump{{TopicID: TopicID{4}, Partition: 1, MinLeaderEpoch: -1}}},
 		AllocateProducerIDs{Count: 10},

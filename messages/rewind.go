@@ -2,6 +2,7 @@ package messages
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
@@ -158,6 +159,33 @@ type Rewind struct {
 	// Topics has Kept, Configs and Deferred of each topic that the stop may change.
 	Topics map[string]RewindTopic
 }
+
+// RewoundGroups names the consumer groups whose offsets in a topic rewinds have deleted, because they had none at the
+// restore point. The latest come last. Only this list tells their offsets on a target from those of its own groups.
+type RewoundGroups []string
+
+// rewoundGroupsBytesMax limits the names of a [RewoundGroups], which is stored in the metadata.
+const rewoundGroupsBytesMax = 64 << 10
+
+// With returns the groups of g and added, without the earliest ones if their names exceed 64 KiB.
+func (g RewoundGroups) With(added []string) (all RewoundGroups) {
+	seen := map[string]bool{}
+	size := 0
+	for _, name := range slices.Backward(slices.Concat(g, added)) {
+		if !seen[name] && size+len(name) <= rewoundGroupsBytesMax {
+			seen[name] = true
+			size += len(name)
+			all = append(all, name)
+		}
+	}
+	slices.Reverse(all)
+	return all
+}
+
+// AddRewoundGroups adds to the [RewoundGroups] of topics, by name. It skips the topics that do not exist.
+type AddRewoundGroups struct{ Topics map[string]RewoundGroups }
+
+func (AddRewoundGroups) command() {}
 
 // rewindFailure is stored with the state of a partition, and read by the clients of other builds.
 const rewindFailure = "the log cannot reach the restore point"

@@ -135,6 +135,8 @@ func (p *plan) run(cmd messages.Command) {
 		p.starts.updateTopicStarts(c)
 	case messages.UpdateOldSources:
 		p.stops.updateOldSources(c)
+	case messages.AddRewoundGroups:
+		p.stops.addRewoundGroups(c)
 	case messages.BumpLeaderEpochs:
 		// Allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps.
 		p.fail(p.partitions.bumpEpochs(c))

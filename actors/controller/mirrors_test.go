@@ -542,6 +542,22 @@ func TestClientsCannotSetMirrorName(t *testing.T) {
 	}
 }
 
+func TestRewoundGroupsOutlastAStartAndAnotherRewind(t *testing.T) {
+	w := newFixture(t)
+	w.createMirror("m")
+	w.startTopics("m", "t")
+	for _, groups := range []messages.RewoundGroups{{"a", "b"}, {"c", "a"}} {
+		w.mustRun(messages.StopMirrorTopics{Mirror: "m", Topics: mirrorTopics(0, "t")})
+		w.mustRun(messages.AddRewoundGroups{Topics: map[string]messages.RewoundGroups{"t": groups, "gone": groups}})
+		w.startTopics("m", "t")
+	}
+	require.Equal(t, messages.RewoundGroups{"b", "c", "a"}, w.img.Topic("t").Start.RewoundGroups)
+
+	long := strings.Repeat("x", 64<<10-1)
+	w.mustRun(messages.AddRewoundGroups{Topics: map[string]messages.RewoundGroups{"t": {long}}})
+	require.Equal(t, messages.RewoundGroups{"a", long}, w.img.Topic("t").Start.RewoundGroups)
+}
+
 func TestStartUpdatesNeverOverwriteNewerFacts(t *testing.T) {
 	w := newFixture(t)
 	w.createMirror("m")

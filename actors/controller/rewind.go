@@ -51,6 +51,16 @@ func (p *stopPlanner) rewindTopics(c messages.StopMirrorTopics, changed map[stri
 	return nil
 }
 
+func (p *stopPlanner) addRewoundGroups(c messages.AddRewoundGroups) {
+	for _, name := range slices.Sorted(maps.Keys(c.Topics)) {
+		if t := p.img.Topic(name); t != nil {
+			start := t.Start
+			start.RewoundGroups = start.RewoundGroups.With(c.Topics[name])
+			p.setStart(t.ID, start)
+		}
+	}
+}
+
 // restoreConfigs returns a copy of t with the configs that it has set.
 func (p *stopPlanner) restoreConfigs(t *metadata.Topic, planned messages.RewindTopic) *metadata.Topic {
 	restored := *t

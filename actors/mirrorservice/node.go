@@ -139,7 +139,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 	})
 	n.Rewinds = rewind.NewManager(ctx, rewind.Config{
 		Bus: cfg.Bus, Image: cfg.Store.Image, Coordinator: n.Coordinators, Mirrors: n.Mirrors,
-		Partitions: n.Partitions, Points: n.Points,
+		Partitions: n.Partitions, Points: n.Points, Submit: cfg.Controller.Submit,
 		Node: cfg.Node, Static: cfg.Static, Groups: n.readGroups, Disks: cfg.diskUsages, Clock: cfg.Clock, Log: cfg.Log,
 	})
 	rewinds.Manager = n.Rewinds

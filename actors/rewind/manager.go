@@ -51,6 +51,8 @@ type Config struct {
 	Points      *consistency.Manager
 	// Groups returns all consumer groups of this cluster that have offsets.
 	Groups func(context.Context) (map[string]rewind.Group, error)
+	// Submit sends a command to the controller.
+	Submit func(context.Context, messages.Requester, messages.Command) messages.Outcome
 	Disks  func() []disk.Usage // of the live nodes
 	Clock  clock.Clock
 	Log    *zap.Logger

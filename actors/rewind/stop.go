@@ -63,6 +63,10 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	if err != nil {
 		return decision{}, err
 	}
+	// This comes first, because another attempt would no longer find the deleted offsets.
+	if err := s.storeRewoundGroups(ctx, rewind.RewoundGroups(point, groups)); err != nil {
+		return decision{}, fmt.Errorf("store the groups whose offsets the rewind deletes: %w", err)
+	}
 	moves := rewind.Moves(point, groups)
 	actors.FaultPoint("rewind", "offsets", "before")
 	live, err := s.Mirrors.CommitFinalOffsets(ctx, s.mirror, commitsOf(moves))
@@ -94,6 +98,20 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 	s.decided[stoppedAt] = d
 	s.published = nil
 	return d, s.publish()
+}
+
+func (s *session) storeRewoundGroups(ctx context.Context, byTopic map[string]messages.RewoundGroups) error {
+	const topicsPerCommand = 50 // keeps a command within the controller's limit
+	for names := range slices.Chunk(slices.Sorted(maps.Keys(byTopic)), topicsPerCommand) {
+		add := messages.AddRewoundGroups{Topics: map[string]messages.RewoundGroups{}}
+		for _, name := range names {
+			add.Topics[name] = messages.RewoundGroups{}.With(byTopic[name])
+		}
+		if err := s.Submit(ctx, messages.NodeRequester(s.Node, "mirror-"+s.mirror), add).Err; err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func commitsOf(moves map[string]map[string][]messages.PartitionOffset) (commits []*pb.GroupOffsets) {

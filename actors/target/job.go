@@ -122,6 +122,7 @@ func localTopic(t *metadata.Topic) feed.LocalTopic {
 		CreatedAt:      t.CreatedAt,
 		SourceID:       t.SourceID(),
 		StartOffsets:   t.StartOffsets(),
+		RewoundGroups:  t.Start.RewoundGroups,
 		Mirrored:       t.IsMirrored(),
 		Deleted:        t.Start.Deletion.IsSettled(),
 		ConfigsPending: t.Configs[config.MirrorConfigsPending] != "",

@@ -25,10 +25,15 @@ func readReturnGroups(
 ) (b feed.ReturnGroups, err error) {
 	image := node.Store.Image()
 	topics := image.TopicsOf(t)
-	b.IsMirrored = cmp.Or(image.Mirror(t.Mirror), &metadata.Mirror{}).SelectedGroups()
+	mirror := cmp.Or(image.Mirror(t.Mirror), &metadata.Mirror{})
+	b.IsMirrored = mirror.SelectedGroups()
 	b.Rewound = map[string]bool{}
+	b.RewoundGroups = map[string]messages.RewoundGroups{}
+	// Another cluster, such as a former target, has groups of its own that the mirror's patterns may match.
+	isSource := t.IsSource(mirror)
 	for _, local := range topics {
-		b.Rewound[local.Name] = local.IsRewound()
+		b.Rewound[local.Name] = isSource && local.IsRewound()
+		b.RewoundGroups[local.Name] = local.Start.RewoundGroups
 	}
 
 	theirs, err := readTargetGroups(ctx, cluster, true) // a return copies the offsets only once

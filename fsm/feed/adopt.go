@@ -36,7 +36,7 @@ type Adoption struct {
 	copied       messages.CopiedEnd
 	copiedFrom   int64 // the offset at which the part that copied describes begins
 	guestEpochs  messages.EpochSpan
-	move         move
+	past         groupsPast
 
 	Divergence
 	// Epochs holds the leader epochs of the host's log. It is empty if the host keeps none of its records.
@@ -84,7 +84,7 @@ func (d Divergence) CopiedEnd() int64 { return max(d.At, d.onceCopied, d.onceFed
 
 // CopiedFrom returns the offset from which the source got the host's records. a.Divergence must be set.
 func (a *Adoption) CopiedFrom() int64 {
-	if max(a.onceCopied, a.onceFed) > 0 && !a.move.happened { // a return, or a target that is added again
+	if max(a.onceCopied, a.onceFed) > 0 && !a.past.moved { // a return, or a target that is added again
 		return min(a.OlderEnd(), a.copiedFrom)
 	}
 	return a.OlderEnd()
@@ -120,7 +120,7 @@ func NewAdoption(t LocalTopic, adopted messages.AdoptedTopic, host targets.Repli
 		a.guestEpochs = adopted.GuestEpochs[host.Partition]
 	}
 	a.copiedFrom = t.StartOffsets.At(host.Partition)
-	a.move = move{happened: adopted.HandedOver, offsets: t.OffsetsAtMove}
+	a.past = pastOf(t, adopted)
 	return a
 }
 

@@ -1,7 +1,8 @@
 package feed
 
 // The offsets that groups had on the target before an adoption may stand for results that it truncates, in any of the
-// topics. They move back first. A sync cycle later replaces those that the source has too, and the others are reported.
+// topics. They move back first. A sync cycle later replaces those that the source has too. Of the others, those
+// that a rewind has deleted here are deleted, and the rest are reported.
 
 import (
 	"slices"
@@ -12,10 +13,20 @@ import (
 	"kagami/messages/targets"
 )
 
-// move says whether a topic's applications have moved from the target to the source, and with which offsets.
-type move struct {
-	happened bool
-	offsets  messages.TopicOffsets
+// groupsPast says what has happened to the groups of an adopted topic.
+type groupsPast struct {
+	moved   bool // the applications have moved from the target to the source
+	atMove  messages.TopicOffsets
+	rewound messages.RewoundGroups
+}
+
+func pastOf(t LocalTopic, adopted messages.AdoptedTopic) groupsPast {
+	return groupsPast{moved: adopted.HandedOver, atMove: t.OffsetsAtMove, rewound: t.RewoundGroups}
+}
+
+// isRewound reports whether a rewind has deleted the offsets of a group. It leaves share groups alone.
+func isRewound(g targets.Group, rewound messages.RewoundGroups) bool {
+	return !g.Share && slices.Contains(rewound, g.Name)
 }
 
 // localOffsets holds this cluster's group offsets, by topic.
@@ -39,18 +50,21 @@ func indexOffsets(groups []targets.Group) localOffsets {
 
 // safeOffset returns the highest offset that a group may keep in an adopted partition until a sync cycle replaces it.
 // If its offset at the move is unknown, that is the start of the log, below which auto.offset.reset would apply.
-// localStart is the start of the local log.
+// It is NoOffset for a group that has had no offset since a rewind. localStart is the start of the local log.
 func (local localOffsets) safeOffset(
-	group string, tp messages.TopicPartition, d messages.Divergence, m move, localStart int64,
+	g targets.Group, tp messages.TopicPartition, d messages.Divergence, past groupsPast, localStart int64,
 ) int64 {
-	offsets := local[tp.Topic][group]
+	offsets := local[tp.Topic][g.Name]
+	if offsets == nil && isRewound(g, past.rewound) {
+		return messages.NoOffset
+	}
 	if offsets == nil {
 		return d.DivergedAt
 	}
 
 	safe := offsets[tp.Partition]
-	if m.happened {
-		safe = min(safe, m.offsets[group][tp.Partition])
+	if past.moved {
+		safe = min(safe, past.atMove[g.Name][tp.Partition])
 	}
 
 	start := d.TargetStart
@@ -78,7 +92,7 @@ func (a *Adopt) Lowered(local, theirs []targets.Group) (lowered []targets.Group)
 			if p == nil {
 				continue
 			}
-			if safe := index.safeOffset(g.Name, o.TopicPartition, p.Summary(), p.move, p.Log.Start); o.Offset > safe {
+			if safe := index.safeOffset(g, o.TopicPartition, p.Summary(), p.past, p.Log.Start); o.Offset > safe {
 				o.Offset = safe
 				o.TopicID = p.Host.TopicID
 				offsets = append(offsets, o)
@@ -160,15 +174,16 @@ func (p *pass) judgeEarlierGroups(read *CompareGroups) {
 
 			localStart := p.logs.Of[o.TopicPartition].Start
 			isOwn := local[o.Topic][g.Name] == nil
-			maySkip := o.Offset > localStart && (hasRemoved || !t.adopted.HandedOver)
+			isUndone := isRewound(g, t.RewoundGroups) // its deletion has failed so far
+			maySkip := o.Offset > localStart && (isUndone || hasRemoved || !t.adopted.HandedOver)
 			if isOwn && maySkip {
 				e.own = append(e.own, g.Name)
-				e.isRisk = e.isRisk || (hasRemoved && !t.adopted.HandedOver)
+				e.isRisk = e.isRisk || isUndone || (hasRemoved && !t.adopted.HandedOver)
 			}
 
 			isEarlier := isOwn || p.awaitsOffsets(t)
-			moved := move{t.adopted.HandedOver, t.OffsetsAtMove}
-			safe := local.safeOffset(g.Name, o.TopicPartition, stored.Divergence, moved, localStart)
+			past := pastOf(t.LocalTopic, *t.adopted)
+			safe := local.safeOffset(g, o.TopicPartition, stored.Divergence, past, localStart)
 			if isEarlier && o.Offset > safe {
 				o.Offset = safe
 				offsets = append(offsets, o)

@@ -328,7 +328,7 @@ func TestOffsetsMoveBackIntoRecordsThatTheTargetGetsAgain(t *testing.T) {
 	purged := &Adoption{
 		Host:       targets.Replica{TopicPartition: input},
 		Divergence: Divergence{Start: 6, End: 9, At: 8, limit: 8},
-		move:       move{happened: true, offsets: messages.TopicOffsets{group: {input.Partition: 3}}},
+		past:       groupsPast{moved: true, atMove: messages.TopicOffsets{group: {input.Partition: 3}}},
 	}
 	a := Adopt{Partitions: []*Adoption{purged}}
 	require.Equal(t, at(3), a.Lowered(at(5), at(9)))

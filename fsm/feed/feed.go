@@ -44,7 +44,8 @@ type LocalTopic struct {
 	SourceID      messages.TopicID
 	StartOffsets  messages.StartOffsets
 	OffsetsAtMove messages.TopicOffsets // see [messages.Handover]
-	Mirrored      bool                  // no stop has been requested
+	RewoundGroups messages.RewoundGroups
+	Mirrored      bool // no stop has been requested
 	// A stop has made the topic read-only here, so that it is handed over to the target.
 	Moves   bool
 	Deleted bool // the source has deleted it, and [messages.SourceDeletion.IsSettled]

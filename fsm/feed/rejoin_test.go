@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm/protection"
 	"kagami/messages"
 )
 
@@ -108,6 +109,48 @@ func TestRejoinedTopicIsCompleteOnlyWithItsGroupOffsets(t *testing.T) {
 	s.mirrorTaken(input.Topic)
 	s.await("complete", func() bool { return s.decision.Status.Topics[input.Topic].CompleteAt > 0 })
 	require.Equal(t, s.offset, s.kafka.offsets[input])
+}
+
+// rewound returns a simulation whose input topic rejoins after a rewind has deleted the offsets of some groups. This
+// cluster has none for the target's group.
+func rewound(t *testing.T, deleted ...string) *simulation {
+	t.Helper()
+	s := fed(t)
+	require.Positive(t, s.kafka.offsets[input])
+	s.take(input.Topic)
+	s.run(5 * time.Second)
+	s.groupIsUnknown = true
+	s.changeTopic(input.Topic, func(t *LocalTopic) { t.RewoundGroups = deleted })
+	s.crash()
+	s.restart()
+	s.mirrorTaken(input.Topic)
+	return s
+}
+
+func TestOffsetsThatARewindHasDeletedAreDeletedBeforeTheTopicIsFedAgain(t *testing.T) {
+	s := rewound(t, group)
+	s.await("adopted", func() bool {
+		return !s.stored.Named(input.Topic).Taken && len(s.stored.Partitions[input].Lineage) > 0
+	})
+	require.Equal(t, messages.NoOffset, s.kafka.offsets[input])
+	s.run(15 * time.Second)
+	require.Empty(t, s.decision.Status.Findings)
+}
+
+func TestTargetsOwnGroupKeepsItsOffsetsAfterARewind(t *testing.T) {
+	s := rewound(t, "another")
+	s.await("complete", func() bool { return s.decision.Status.Topics[input.Topic].CompleteAt > 0 })
+	s.run(15 * time.Second)
+	require.Equal(t, s.offset, s.kafka.offsets[input])
+}
+
+func TestRewoundGroupIsARiskUntilItsOffsetsCanBeDeleted(t *testing.T) {
+	s := rewound(t, group)
+	s.hasMembers = true
+	require.Equal(t, []string{group}, s.awaitRisk(protection.KindTargetOwnOffsets).Groups)
+	s.hasMembers = false
+	s.await("resolved", func() bool { return len(s.decision.Status.Findings) == 0 })
+	require.Equal(t, messages.NoOffset, s.kafka.offsets[input])
 }
 
 func TestTopicRejoinsAfterItsHandoverIsUndone(t *testing.T) {

@@ -12,15 +12,23 @@ import (
 type ReturnGroups struct {
 	Local  []targets.Group
 	Theirs map[string]targets.Group // on the target, by name
-	// Rewound has the rewound topics. In those, a group for which IsMirrored is true keeps only its local offsets.
+	// RewoundGroups has, by topic, the groups that keep only their local offsets.
+	RewoundGroups map[string]messages.RewoundGroups
+	// Rewound has the topics that were mirrored from the target and then rewound. In those, the same applies to every
+	// group for which IsMirrored is true, because it may have begun too late to be copied.
 	Rewound    map[string]bool
 	IsMirrored func(group string) bool
+}
+
+// isUndone reports whether a rewind has undone what a consumer group has read in a topic on the target.
+func (b ReturnGroups) isUndone(g targets.Group, topic string) bool {
+	return isRewound(g, b.RewoundGroups[topic]) || (!g.Share && b.Rewound[topic] && b.IsMirrored(g.Name))
 }
 
 // Merge returns the offsets to store on the target, sorted by group. This cluster's offsets win, even those
 // that a mirror has copied: the target's may be newer, but the results of that work are truncated. For the same
 // reason, a consumer group gets NoOffset in the other partitions of a topic in which it has an offset here, and
-// a mirrored one in a rewound topic.
+// in a topic in which a rewind has undone its work.
 //
 // Any other offset on the target is kept, up to the point where the two logs diverge, so that the group skips
 // none of the copied records. kept names those groups.
@@ -55,7 +63,7 @@ func (b ReturnGroups) Merge(
 			p := partitions[o.TopicPartition]
 			switch {
 			case replaced[o.TopicPartition]:
-			case !g.Share && consumed[o.Topic], !g.Share && b.Rewound[o.Topic] && b.IsMirrored(name):
+			case !g.Share && consumed[o.Topic], b.isUndone(g, o.Topic):
 				g.Offsets = append(g.Offsets, targets.GroupOffset{
 					TopicPartition: o.TopicPartition,
 					Offset:         messages.NoOffset,

@@ -117,6 +117,20 @@ func TestGroupThatBeganAfterARestorePointLosesItsOffsets(t *testing.T) {
 	require.Equal(t, []string{"unmirrored"}, named)
 }
 
+func TestReturnToAnotherClusterDeletesOnlyTheOffsetsThatARewindHasDeleted(t *testing.T) {
+	tp := messages.TopicPartition{Topic: "t"}
+	at := func(name string, offset int64) targets.Group {
+		return targets.Group{Name: name, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: offset}}}
+	}
+	both := ReturnGroups{
+		Theirs:        map[string]targets.Group{"late": at("late", 40), "own": at("own", 40)},
+		RewoundGroups: map[string]messages.RewoundGroups{"t": {"late"}, "u": {"own"}},
+	}
+	p := messages.TargetPartition{Divergence: messages.Divergence{DivergedAt: 50}}
+	commits, _ := both.Merge(map[messages.TopicPartition]messages.TargetPartition{tp: p})
+	require.Equal(t, []targets.Group{at("late", messages.NoOffset), at("own", 40)}, commits)
+}
+
 func TestShareGroupForgetsAcknowledgementsInTheTail(t *testing.T) {
 	tp := messages.TopicPartition{Topic: "t"}
 	group := targets.Group{Name: "g", Share: true, Offsets: []targets.GroupOffset{{TopicPartition: tp, Offset: 95}}}

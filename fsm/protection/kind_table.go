@@ -416,7 +416,8 @@ var kindTable = []kindInfo{
 		kind: KindTargetOwnOffsets, check: CheckOffsets, severity: riskOrNote, waivable: true,
 		traits: ofTarget | affectsWork,
 		meaning: "Groups have offsets in adopted topics on the target that the source lacks, so they may skip work " +
-			"there. This is a risk if the adoption has removed records that no failover explains, as after a rewind.",
+			"there. This is a risk if the adoption has removed records that no failover explains, or if offsets " +
+			"that a rewind has deleted cannot be deleted there.",
 	},
 	{
 		kind: KindTargetMembers, check: CheckOffsets, severity: note, traits: ofTarget | affectsWork,

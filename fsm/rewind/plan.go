@@ -365,3 +365,16 @@ func Moves(point messages.RestorePoint, now map[string]Group) map[string]map[str
 	}
 	return moves
 }
+
+// RewoundGroups returns, by topic, the groups that have offsets in it now and had none at the point.
+func RewoundGroups(point messages.RestorePoint, now map[string]Group) map[string]messages.RewoundGroups {
+	byTopic := map[string]messages.RewoundGroups{}
+	for _, group := range slices.Sorted(maps.Keys(now)) {
+		for name := range now[group].Offsets {
+			if t, returns := point.Topics[name]; returns && len(t.Groups[group]) == 0 {
+				byTopic[name] = append(byTopic[name], group)
+			}
+		}
+	}
+	return byTopic
+}

@@ -136,6 +136,7 @@ func TestPlanSaysWhatReturns(t *testing.T) {
 	require.Equal(t, map[string]map[string][]messages.PartitionOffset{
 		"g": {"t": {{Offset: 4}}}, "late": {"t": {{Offset: messages.NoOffset}}},
 	}, Moves(point, f.now.Groups))
+	require.Equal(t, map[string]messages.RewoundGroups{"t": {"late"}}, RewoundGroups(point, f.now.Groups))
 }
 
 func TestLiveGroupsAndDamagedLogsRefuseARewind(t *testing.T) {

@@ -38,6 +38,8 @@ type TopicStartRecord struct {
 	Check string `json:"check"`
 	// If the source has deleted the topic, a JSON object that describes that. Tag 2.
 	Deletion string `json:"deletion"`
+	// The groups whose offsets in the topic a rewind has deleted. Tag 3.
+	RewoundGroups []string `json:"rewoundGroups"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -57,6 +59,7 @@ func (m *TopicStartRecord) Default() {
 	m.Reversal = ""
 	m.Check = ""
 	m.Deletion = ""
+	m.RewoundGroups = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -104,6 +107,13 @@ func (m *TopicStartRecord) append(dst []byte, _ int16) []byte {
 		t.buf = appendString(t.buf, m.Deletion, true)
 		t.end(2)
 	}
+	if len(m.RewoundGroups) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.RewoundGroups), true)
+		for i := range m.RewoundGroups {
+			t.buf = appendString(t.buf, m.RewoundGroups[i], true)
+		}
+		t.end(3)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -145,6 +155,16 @@ func (m *TopicStartRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 2:
 			m.Deletion = t.string(true)
+			it.done(r)
+		case 3:
+			if n := t.arrayLen(1, true); n >= 0 {
+				m.RewoundGroups = make([]string, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e string
+					e = t.string(true)
+					m.RewoundGroups = append(m.RewoundGroups, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

@@ -39,6 +39,8 @@ type TopicStart struct {
 	Check messages.LogStartCheck
 	// Deletion outlasts a stop, and ends with the next start or when the source has a topic of that name again.
 	Deletion messages.SourceDeletion
+	// RewoundGroups outlasts later starts, because a cluster with their earlier offsets can be adopted at any time.
+	RewoundGroups messages.RewoundGroups
 }
 
 // ByReversal reports whether a reversal made the latest start.
@@ -52,6 +54,7 @@ func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartReco
 	r := &wire.TopicStartRecord{
 		TopicID: topic, Principal: s.Principal, Forced: s.Forced, AfterHandback: s.AfterReturn,
 		OffsetsPending: s.OffsetsPending, LastEpochs: s.LastEpochs, StartOffsets: s.Offsets,
+		RewoundGroups: s.RewoundGroups,
 	}
 	if s.SourceID != nil {
 		r.HasSourceTopicID, r.SourceTopicID = true, *s.SourceID
@@ -76,6 +79,7 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	t.Start = TopicStart{
 		Principal: r.Principal, Forced: r.Forced, AfterReturn: r.AfterHandback,
 		OffsetsPending: r.OffsetsPending, LastEpochs: nilIfEmpty(r.LastEpochs), Offsets: nilIfEmpty(r.StartOffsets),
+		RewoundGroups: nilIfEmpty(r.RewoundGroups),
 	}
 	if r.HasSourceTopicID {
 		t.Start.SourceID = new(r.SourceTopicID)

@@ -40,6 +40,7 @@ func TestSnapshotKeepsATopicsStart(t *testing.T) {
 		}},
 		{},
 		{SourceID: &messages.TopicID{}},
+		{RewoundGroups: messages.RewoundGroups{"g"}},
 		{Principal: "User:a", Forced: true, OffsetsPending: 9, LastEpochs: messages.Epochs{-1, 3}},
 		{AfterReturn: true, SourceID: &messages.TopicID{8}, Offsets: messages.StartOffsets{0, 70}},
 	} {

@@ -159,7 +159,10 @@ func (t *Target) HasHandedOver(local *Topic) bool {
 // StartAfterReversal returns what is stored about a topic that t has handed over, once it is mirrored from there. id is
 // its present ID on the target.
 func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover messages.Handover) TopicStart {
-	start := TopicStart{SourceID: &id, Offsets: local.Start.Offsets, Reversal: &messages.TopicReversal{ID: t.ID}}
+	start := TopicStart{
+		SourceID: &id, Offsets: local.Start.Offsets, Reversal: &messages.TopicReversal{ID: t.ID},
+		RewoundGroups: local.Start.RewoundGroups,
+	}
 	if id != t.Topic(local).TargetID {
 		return start
 	}

@@ -121,6 +121,8 @@ func TestSingleTopicsFindTheirWayHome(t *testing.T) {
 		"alone":    mishap.returnFromCAlone,
 		"created":  mishap.loseSourceAfterReturn,
 		"purged":   mishap.rewindPurged,
+		"consumed": mishap.rewindNewGroup,
+		"removed":  mishap.rewindNewGroupAndReturnToC,
 		"together": mishap.returnFromCTogether,
 		"down":     mishap.returnWhileCIsDown,
 		"early":    mishap.recreateBeforeReversal,
@@ -223,6 +225,48 @@ func (w mishap) rewindPurged() {
 	w.follow("reverse", "switchover", "reverse")
 	w.requireCIsStandby(want)
 	require.EqualValues(w.t, 15, w.committedOffset(w.onTarget.a, w.topic, w.topic))
+}
+
+// rewindBeforeNewGroup rewinds the topic to before the group that it returns has read all of it. The other group that
+// it returns exists only on C.
+func (w mishap) rewindBeforeNewGroup() (late, own string) {
+	late, own = w.topic+"-late", w.topic+"-own"
+	w.feedC()
+	at := w.awaitRestorePoint(w.topic, w.other)
+	w.commitOffset(w.a, late, w.topic, 20)
+	w.commitOffset(w.onTarget.a, own, w.topic, 12)
+	w.awaitGroupOffset(late, w.topic, 20)
+	w.kagami(0, "failover", "--to", "kagami", "--at", at, "--yes")
+	return late, own
+}
+
+func (w mishap) requireNoOffset(side *Side, group string) {
+	w.t.Helper()
+	offsets, err := side.Admin.FetchOffsets(w.ctx, group)
+	require.NoError(w.t, err)
+	if o, exists := offsets.Lookup(w.topic, 0); exists {
+		require.Equal(w.t, messages.NoOffset, o.At, "%s on %s", group, side.Name)
+	}
+}
+
+func (w mishap) rewindNewGroup() {
+	want := w.read(w.a)
+	late, own := w.rewindBeforeNewGroup()
+	require.NoError(w.t, w.node.Restart(w.ctx))
+	w.follow("reverse", "switchover", "reverse")
+	w.requireCIsStandby(want)
+	w.requireNoOffset(w.a, late)
+	w.requireNoOffset(w.onTarget.a, late)
+	require.EqualValues(w.t, 12, w.committedOffset(w.onTarget.a, own, w.topic))
+}
+
+func (w mishap) rewindNewGroupAndReturnToC() {
+	late, own := w.rewindBeforeNewGroup()
+	w.kagami(0, "target", "remove", "--yes")
+	w.kagami(0, "reverse", "--yes", w.settings, acceptAnyRisk)
+	w.follow("switchover")
+	w.requireNoOffset(w.onTarget.a, late)
+	require.EqualValues(w.t, 12, w.committedOffset(w.onTarget.a, own, w.topic))
 }
 
 func (w mishap) retireRecreated() {
