@@ -81,7 +81,8 @@ func (sim *simulation) send(n *node, shard int, number uint64, payload []byte) {
 		if number > 0 {
 			n.scheduleInIncarnation(incarnation,
 				fmt.Sprintf("message %d of shard %d counts as lost", number, shard), func() {
-					if p := n.shards[shard].proposer; number%3 == 0 { // a heartbeat finds some of the losses
+					p := n.shards[shard].proposer
+					if number%3 == 0 { // a heartbeat finds some of the losses
 						p.Overtaken(number)
 					} else {
 						p.Lost(number)
