@@ -44,6 +44,8 @@ type GuestLogs interface {
 	Rejected(reason error)
 	// DialHost connects to the named listener of another broker of the cluster, without SASL.
 	DialHost(ctx context.Context, listener string) (net.Conn, error)
+	// MayForward is asked before each request of a client is sent on such a connection.
+	MayForward() bool
 }
 
 // guest is the extra state of a server that acts as a temporary broker of an Apache Kafka cluster.

@@ -69,9 +69,9 @@ func altersConfigs(key int16) bool {
 }
 
 // forward sends a request to the host, and copies the response to the client without decoding either.
-// ok is false if the client has no connection to the host.
+// ok is false if the request cannot be passed on.
 func (c *conn) forward(ctx context.Context, f frame) (ok bool, _ error) {
-	if c.session.expired(f.key, c.s.clock.Now()) || !c.connectToHost(ctx) {
+	if c.session.expired(f.key, c.s.clock.Now()) || !c.mayUseHost(ctx) {
 		return false, nil
 	}
 	host := c.toHost.Conn
@@ -148,7 +148,7 @@ func (c *conn) askHostAboutConfigs(ctx context.Context) (code int16, ok bool) {
 
 // askHost sends a request as the client, and reports whether it has a response. See [Server.callHost].
 func (c *conn) askHost(ctx context.Context, req kmsg.Request, resp kmsg.Response) bool {
-	if !c.connectToHost(ctx) {
+	if !c.mayUseHost(ctx) {
 		return false
 	}
 	if c.s.callHost(c.toHost, req, resp) != nil {
@@ -156,6 +156,11 @@ func (c *conn) askHost(ctx context.Context, req kmsg.Request, resp kmsg.Response
 		return false
 	}
 	return true
+}
+
+// mayUseHost reports whether a request can be sent to the host as the client. Connecting takes time, so it comes first.
+func (c *conn) mayUseHost(ctx context.Context) bool {
+	return c.connectToHost(ctx) && c.s.guest.logs.MayForward()
 }
 
 // connectToHost reports whether the client has a connection to the host, and opens one if it can.

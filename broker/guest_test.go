@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -22,7 +23,12 @@ import (
 	"kagami/test/testkit"
 )
 
-type fakeGuestLogs struct{ host string } // the address of a host, if one is reachable
+type fakeGuestLogs struct {
+	host    string       // the address of a host, if one is reachable
+	refuses *atomic.Bool // if it is not nil, it stops the forwarding
+}
+
+func (f fakeGuestLogs) MayForward() bool { return f.refuses == nil || !f.refuses.Load() }
 
 func (fakeGuestLogs) Read(_ context.Context, f messages.FollowerFetch) (messages.FollowerRead, error) {
 	if f.Offset > 10 {
@@ -48,12 +54,12 @@ func (fakeGuestLogs) Changed() <-chan struct{} { return nil }
 func startGuest(t *testing.T, brokerPrincipal string) (address string) {
 	t.Helper()
 	return startGuestOn(t, Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"},
-		"", brokerPrincipal)
+		fakeGuestLogs{}, brokerPrincipal)
 }
 
-func startGuestOn(t *testing.T, l Listener, host, brokerPrincipal string) (address string) {
+func startGuestOn(t *testing.T, l Listener, logs fakeGuestLogs, brokerPrincipal string) (address string) {
 	t.Helper()
-	s, err := NewGuest([]Listener{l}, fakeGuestLogs{host}, []string{brokerPrincipal}, clock.Wall{}, zap.NewNop())
+	s, err := NewGuest([]Listener{l}, logs, []string{brokerPrincipal}, clock.Wall{}, zap.NewNop())
 	require.NoError(t, err)
 	require.NoError(t, s.Listen(t.Context()))
 	served := make(chan error, 1)
@@ -139,7 +145,7 @@ func TestGuestLeavesClientsToTheHost(t *testing.T) {
 	own := &SASL{Mechanisms: []Mechanism{{Mechanism: sasl.NewPlain(map[string]string{"broker": "b", "local": "l"})}}}
 	address := startGuestOn(t, Listener{
 		Name: "GUEST", Protocol: ProtocolSASLPlaintext, Address: "127.0.0.1:0", SASL: own,
-	}, host.ListenAddrs()[0], "User:broker")
+	}, fakeGuestLogs{host: host.ListenAddrs()[0]}, "User:broker")
 	for name, tc := range map[string]struct {
 		auth              kgosasl.Mechanism
 		forwarded, broker bool
@@ -172,4 +178,29 @@ func TestGuestLeavesClientsToTheHost(t *testing.T) {
 		described, err := describe.RequestWith(t.Context(), guest)
 		require.Equal(t, tc.forwarded, err == nil && len(described.Resources[0].Configs) > 0, "%s: %v", name, err)
 	}
+}
+
+func TestGuestStopsForwardingOnAnOpenConnection(t *testing.T) {
+	host, err := kfake.NewCluster(kfake.NumBrokers(1), kfake.SeedTopics(1, "first", "second"))
+	require.NoError(t, err)
+	t.Cleanup(host.Close)
+	logs := fakeGuestLogs{host: host.ListenAddrs()[0], refuses: new(atomic.Bool)}
+	listener := Listener{Name: "GUEST", Protocol: ProtocolPlaintext, Address: "127.0.0.1:0"}
+	c := dialRaw(t, startGuestOn(t, listener, logs, anonymous))
+	deleteTopic := func(name string) error {
+		resp := c.call(&kmsg.DeleteTopicsRequest{Version: 3, TopicNames: []string{name}})
+		return kerr.ErrorForCode(resp.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
+	}
+	endOffset := func() error {
+		resp := c.call(&kmsg.ListOffsetsRequest{Version: 4, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{
+			Topic: "second", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{Timestamp: offsetLatest}},
+		}}})
+		return kerr.ErrorForCode(resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].ErrorCode)
+	}
+	require.NoError(t, deleteTopic("first"))
+	require.NoError(t, endOffset())
+
+	logs.refuses.Store(true)
+	require.ErrorIs(t, endOffset(), kerr.NotLeaderForPartition, "the host cannot authorize it")
+	require.ErrorIs(t, deleteTopic("second"), kerr.NotController)
 }

@@ -7,8 +7,6 @@ type Guest struct {
 	Listener  string `json:"listener"`  // name of the target's inter-broker listener
 	Protocol  string `json:"protocol"`  // its security protocol, such as SASL_SSL
 	Mechanism string `json:"mechanism"` // its SASL mechanism, or empty
-	// Forwards is set if the guest passes the requests of the target's clients on to one of its brokers.
-	Forwards bool `json:"forwards"`
 }
 
 // FollowerFetch is one partition of a Fetch request that one of the target's brokers sends to the guest.

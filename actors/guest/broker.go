@@ -33,6 +33,7 @@ type View interface {
 	Status() (offset int64, _ error)
 	CurrentAt(time.Time) bool
 	Brokers() map[int32]kraft.Broker
+	HasAddressACLs() bool
 }
 
 // Partitions is what a guest serves. It must be safe for concurrent use.
@@ -72,11 +73,13 @@ type State struct {
 	Rejection error // why the listener last rejected a connection
 }
 
-// Broker is a guest. It starts out stopped. It is safe for concurrent use, except that Start and Stop must not overlap.
+// Broker is a guest. It starts out stopped. It is safe for concurrent use, except that Start, Stop and Close must not
+// overlap.
 type Broker struct {
 	service *Service
 	config  BrokerConfig
 	stop    func(leaving bool) // nil unless it runs; only Start and Stop use it
+	hasLeft bool               // its listener may still be open; only Stop and Close use it
 
 	// heartbeats keeps the heartbeats in order, so that an earlier one cannot uncordon the guest again.
 	heartbeats sync.Mutex
@@ -86,12 +89,13 @@ type Broker struct {
 	directory  messages.TopicID
 	unfenced   bool
 	uncordoned bool
+	checked    map[int32]int64 // see [Policy]
 	changed    chan struct{}
 }
 
 // NewBroker returns a guest that is not running.
 func (s *Service) NewBroker(c BrokerConfig) *Broker {
-	b := &Broker{service: s, config: c, changed: make(chan struct{})}
+	b := &Broker{service: s, config: c, checked: map[int32]int64{}, changed: make(chan struct{})}
 	b.state = b.stopped()
 	return b
 }
@@ -154,7 +158,7 @@ func (b *Broker) Start(ctx context.Context) error {
 		cancel()
 		session.Wait()
 		if leaving {
-			b.service.linger(&listener)
+			b.service.linger(listener.Close)
 		} else {
 			listener.Close()
 		}
@@ -171,10 +175,22 @@ func (b *Broker) Stop(leaving bool) {
 	}
 	b.stop(leaving)
 	b.stop = nil
+	b.hasLeft = leaving
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.state = b.stopped()
 	b.unfenced = false
+}
+
+// Close stops the guest for good, and calls release once it no longer needs its view. A listener that stays open needs
+// the view to forward requests.
+func (b *Broker) Close(release func()) {
+	b.Stop(false)
+	if b.hasLeft {
+		b.service.linger(release)
+	} else {
+		release()
+	}
 }
 
 // keepAlive registers the guest and sends heartbeats until ctx ends.

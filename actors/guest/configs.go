@@ -32,18 +32,37 @@ type Policy struct {
 	Configs map[string]string
 	// MayAllowEveryone is set unless every node is known to deny access to a resource without ACLs.
 	MayAllowEveryone bool
+	// OtherAuthorizer is the class of an authorizer other than Kafka's own that some node has, or empty.
+	OtherAuthorizer string
+	// Checked has the broker epochs of the hosts whose authorizer has been read, by ID. It is empty unless the
+	// controller's has been read too, because that one decides about most admin requests.
+	Checked map[int32]int64
+}
+
+const standardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+
+// addNode adds what the configs of one node, or the error of reading them, say about access.
+func (p *Policy) addNode(configs map[string]string, err error) {
+	p.MayAllowEveryone = p.MayAllowEveryone || err != nil || mayAllowEveryone(configs)
+	if class := configs[config.AuthorizerClass]; class != "" && class != standardAuthorizer {
+		p.OtherAuthorizer = class
+	}
 }
 
 // ReadPolicy reads the policy from the target's controller and hosts. It fails unless at least one host responds.
 func ReadPolicy(
 	ctx context.Context, cluster *kraft.Cluster, controller *kraft.Controller, hosts []kraft.Broker,
 ) (policy Policy, _ error) {
-	configs, err := controller.Configs(ctx)
-	policy.MayAllowEveryone = err != nil || mayAllowEveryone(configs)
-	err = errors.New("the target has no running broker")
+	configs, controllerErr := controller.Configs(ctx)
+	policy.addNode(configs, controllerErr)
+	policy.Checked = map[int32]int64{}
+	err := errors.New("the target has no running broker")
 	for _, host := range hosts {
 		configs, failed := cluster.BrokerConfigs(ctx, host.BrokerID)
-		policy.MayAllowEveryone = policy.MayAllowEveryone || failed != nil || mayAllowEveryone(configs)
+		policy.addNode(configs, failed)
+		if controllerErr == nil && failed == nil {
+			policy.Checked[host.BrokerID] = host.Epoch
+		}
 		if err != nil {
 			policy.Defaults = config.TopicValues(nil, configs)
 			policy.Configs = configs
@@ -58,8 +77,7 @@ func ReadPolicy(
 // allow.everyone.if.no.acl.found is set, but not its value. The default of another authorizer is unknown.
 func mayAllowEveryone(configs map[string]string) bool {
 	value, set := configs["allow.everyone.if.no.acl.found"]
-	return (set && !strings.EqualFold(value, "false")) ||
-		configs[config.AuthorizerClass] != "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+	return (set && !strings.EqualFold(value, "false")) || configs[config.AuthorizerClass] != standardAuthorizer
 }
 
 // ReadACLs returns all ACLs of the target.

@@ -3,9 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"sync"
 	"time"
@@ -63,31 +61,6 @@ func (b *Broker) Notify() {
 // Rejected notes why the listener has rejected a connection, to explain a broker that does not fetch.
 func (b *Broker) Rejected(reason error) { b.update(func(s *State) { s.Rejection = reason }) }
 
-// DialHost connects to a listener of one of the target's own brokers, without authenticating.
-func (b *Broker) DialHost(ctx context.Context, listener string) (net.Conn, error) {
-	err := errors.New("the guest does not forward requests")
-	if !b.config.Identity.Forwards {
-		return nil, err
-	}
-	for _, host := range Hosts(b.config.View.Brokers()) {
-		if e, ok := host.Endpoint(listener); ok && (listener != b.config.Identity.Listener || !isPrivate(e, host)) {
-			var conn net.Conn
-			if conn, err = kraft.Dial(ctx, e, b.config.Connection.Settings.Brokers); err == nil {
-				return conn, nil
-			}
-		}
-	}
-	return nil, err
-}
-
-// isPrivate reports whether a broker relies on the network to keep clients away from its inter-broker
-// listener e. Forwarding would let them bypass the authentication of its other listeners.
-func isPrivate(e kraft.Endpoint, host kraft.Broker) bool {
-	return e.Protocol == "PLAINTEXT" && slices.ContainsFunc(host.Endpoints, func(other kraft.Endpoint) bool {
-		return other.Protocol != e.Protocol
-	})
-}
-
 // listen opens the guest's listeners. Each client listener gets the security protocol of the hosts' listener with the
 // same name.
 func (s *Service) listen(
@@ -116,10 +89,10 @@ func (s *Service) listen(
 	return s.Listen(context.WithoutCancel(ctx), guest, settings, b)
 }
 
-// linger closes a listener after lingerTime.
-func (s *Service) linger(l *Listener) {
-	stop := sync.OnceFunc(func() { l.Close(); s.lingering.Delete(l) })
-	s.lingering.Store(l, stop)
+// linger calls release after lingerTime.
+func (s *Service) linger(release func()) {
+	stop := sync.OnceFunc(func() { release(); s.lingering.Delete(&release) })
+	s.lingering.Store(&release, stop)
 	s.Clock.AfterFunc(lingerTime, stop)
 }
 

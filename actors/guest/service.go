@@ -94,7 +94,7 @@ type Shares interface {
 // Service gives a guest on any node access to this node's logs and groups. It is safe for concurrent use.
 type Service struct {
 	Config
-	lingering sync.Map // the functions that close the listeners of guests that have left
+	lingering sync.Map // the functions that close the listeners and views of guests that have left
 	closers   []func()
 }
 

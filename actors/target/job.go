@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"kagami/actors/guest"
+	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -236,12 +237,18 @@ func keepOwnConfigs(t *feed.LocalTopic, adopted messages.AdoptedTopic, policy gu
 func (r *run) watchPolicy(ctx context.Context) {
 	var users userCheck
 	var nodeConfigs map[string]string
+	var hosts []kraft.Broker
+	var dueAt time.Time
 	for delay := decideDelay; r.node.Clock.Sleep(ctx, delay) == nil; {
-		if !r.view.CurrentAt(r.started) {
+		running := guest.Hosts(r.view.Brokers())
+		isDue := !r.node.Clock.Now().Before(dueAt) || hasNewHost(hosts, running)
+		if !isDue || !r.view.CurrentAt(r.started) {
 			continue
 		}
+		hosts = running
 		bounded, cancel := context.WithTimeoutCause(ctx, actionTimeout, messages.ErrTimedOut)
 		policy, err := r.readPolicy(bounded)
+		r.broker.NotePolicy(policy)
 		findings := r.observations().users
 		if err == nil && r.first.Return == nil && !r.node.Store.Image().HasFailedOver(r.first.Mirror) {
 			findings = users.findings(bounded, r.node, r.conn.Cluster, r.first.Mirror)
@@ -259,9 +266,20 @@ func (r *run) watchPolicy(ctx context.Context) {
 				o.updateStandby()
 			}
 		})
-		delay = policyInterval
-		if err != nil {
-			delay = time.Second
+		delay = time.Second
+		dueAt = time.Time{}
+		if err == nil {
+			dueAt = r.node.Clock.Now().Add(policyInterval)
 		}
 	}
+}
+
+// hasNewHost reports whether a host has started, and so may have other settings.
+func hasNewHost(before, now []kraft.Broker) bool {
+	return slices.ContainsFunc(now, func(host kraft.Broker) bool {
+		return !slices.ContainsFunc(
+			before,
+			func(old kraft.Broker) bool { return old.Registration == host.Registration },
+		)
+	})
 }

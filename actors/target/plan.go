@@ -70,7 +70,7 @@ func (p *planner) run(ctx context.Context, check func(context.Context)) {
 	p.report.ClusterID = p.Description.ClusterID
 	p.report.Controllers = p.Settings.Controllers
 	p.report.Guest = p.Guest
-	p.report.Guest.Forwards = p.Survey.Access.MayForward()
+	p.Survey.Access.OtherAuthorizer = p.Policy.OtherAuthorizer
 	p.report.Verdict, p.report.Notes = plan.Report(p.Survey)
 }
 

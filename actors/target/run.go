@@ -95,8 +95,11 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 		Log:         r.log,
 	})
 
+	viewCtx, cancelView := context.WithCancel(context.WithoutCancel(ctx))
+	var follower sync.WaitGroup
+	follower.Go(func() { r.view.Follow(viewCtx, func() {}) })
+
 	ctx, cancel := context.WithCancel(ctx)
-	r.workers.Go(func() { r.view.Follow(ctx, func() {}) })
 	r.workers.Go(func() { r.conn.Cluster.UseRunningBrokers(ctx, r.view) })
 	for _, work := range append(workers, r.pollLogs) {
 		r.workers.Go(func() { work(ctx) })
@@ -114,8 +117,11 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 		cancel()
 		_ = system.Root.StopFuture(pid).Wait() // the actor never blocks
 		r.workers.Wait()
-		r.broker.Stop(false)
-		r.conn.Close()
+		r.broker.Close(func() {
+			cancelView()
+			follower.Wait()
+			r.conn.Close()
+		})
 	}
 }
 

@@ -271,6 +271,14 @@ func (m *Metadata) Brokers() map[int32]Broker {
 	return m.image.brokers
 }
 
+// HasAddressACLs reports whether some ACL applies only to certain client addresses. The log has the ACLs of Kafka's
+// StandardAuthorizer, and need not have those of another.
+func (m *Metadata) HasAddressACLs() bool {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return len(m.image.addressACLs) > 0
+}
+
 // Topic returns a topic. ok is false if it does not exist.
 func (m *Metadata) Topic(name string) (_ Topic, ok bool) {
 	m.mu.RLock()

@@ -3,6 +3,7 @@ package kraft
 import (
 	"fmt"
 	"maps"
+	"math"
 
 	"github.com/twmb/franz-go/pkg/kbin"
 
@@ -20,7 +21,8 @@ type image struct {
 	partitions   map[partitionKey]Partition
 	groupConfigs fetch.Settings
 	shareGroups  bool
-	snapshot     *Snapshot // nil until it is needed after a change
+	addressACLs  map[[16]byte]bool // the IDs of the ACLs that do not apply to all client addresses
+	snapshot     *Snapshot         // nil until it is needed after a change
 	// credentials is nil, except in the image of a [CredentialReader], which keeps nothing else.
 	credentials fetch.Settings
 	via         messages.Route // of the credential that is being applied
@@ -29,7 +31,7 @@ type image struct {
 func newImage() *image {
 	return &image{
 		brokers: map[int32]Broker{}, names: map[messages.TopicID]string{}, topics: map[string]Topic{},
-		partitions: map[partitionKey]Partition{}, groupConfigs: fetch.Settings{},
+		partitions: map[partitionKey]Partition{}, groupConfigs: fetch.Settings{}, addressACLs: map[[16]byte]bool{},
 	}
 }
 
@@ -125,6 +127,12 @@ func (i *image) apply(value []byte) error {
 	case 17: // BrokerRegistrationChangeRecord
 		versionMax = 3
 		read = i.changeBroker
+	case 18: // AccessControlEntryRecord
+		versionMax = math.MaxUint32
+		read = i.addACL
+	case 19: // RemoveAccessControlEntryRecord
+		versionMax = math.MaxUint32
+		read = func(r *recordReader) { delete(i.addressACLs, r.Uuid()) }
 	case 28: // ClearElrRecord
 		read = i.clearEligible
 	default:
@@ -146,6 +154,21 @@ func (i *image) setFeature(r *recordReader) {
 	if r.CompactString() == "share.version" {
 		i.shareGroups = r.Int16() > 0
 	}
+}
+
+// addACL assumes that an ACL in an unknown version depends on the address. That is safe, and does not stop the feed.
+func (i *image) addACL(r *recordReader) {
+	id := r.Uuid()
+	if r.version == 0 {
+		r.Int8()          // ResourceType
+		r.CompactString() // ResourceName
+		r.Int8()          // PatternType
+		r.CompactString() // Principal
+		if r.CompactString() == messages.ACLWildcard {
+			return
+		}
+	}
+	i.addressACLs[id] = true
 }
 
 func (i *image) updateBroker(id int32, update func(*Broker)) {

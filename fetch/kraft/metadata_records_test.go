@@ -57,3 +57,28 @@ func TestShareGroupsFollowTheFeatureLevel(t *testing.T) {
 		require.Equal(t, step.want, view.ShareGroups, step)
 	}
 }
+
+func TestACLsForSingleAddressesAreTracked(t *testing.T) {
+	record := func(kind, version, id byte) []byte { return kbin.AppendUuid([]byte{1, kind, version}, [16]byte{id}) }
+	add := func(id byte, host string) []byte {
+		b := kbin.AppendCompactString(append(record(18, 0, id), 2), "*")
+		b = kbin.AppendCompactString(append(b, 3), "User:app")
+		return append(kbin.AppendCompactString(b, host), 6, 2, 0)
+	}
+	m := &Metadata{image: newImage()}
+	for _, step := range []struct {
+		name   string
+		record []byte
+		want   bool
+	}{
+		{"for all addresses", add(1, "*"), false},
+		{"for one address", add(2, "10.0.0.1"), true},
+		{"for a subnet", add(3, "10.0.0.0/8"), true},
+		{"one of two is removed", record(19, 0, 2), true},
+		{"the last is removed", record(19, 0, 3), false},
+		{"in an unknown version", record(18, 1, 4), true},
+	} {
+		require.NoError(t, m.image.apply(step.record), step.name)
+		require.Equal(t, step.want, m.HasAddressACLs(), step.name)
+	}
+}

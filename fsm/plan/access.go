@@ -90,6 +90,8 @@ type Access struct {
 	ACLs []messages.ACL
 	// Unenforced is set if a return finds no authorizer on the target, and Enforced if a feed finds one.
 	Unenforced, Enforced bool
+	// OtherAuthorizer is the class of the target's authorizer, unless that is Kafka's own.
+	OtherAuthorizer string
 	// MayAllowEveryone is set unless the target is known to deny access to a resource without ACLs.
 	MayAllowEveryone bool
 	Dedicated        bool
@@ -109,16 +111,16 @@ type Withheld struct{ Item, Reason string }
 
 func isForOneHost(a messages.ACL) bool { return a.Host != messages.ACLWildcard }
 
-// MayForward is false if the ACLs depend on the addresses of clients, because a request that the guest forwards comes
-// from the guest's address.
-func (a Access) MayForward() bool { return !slices.ContainsFunc(a.ACLs, isForOneHost) }
-
 func (j *judge) access() {
 	a := j.Access
 	if at := slices.IndexFunc(a.ACLs, isForOneHost); at >= 0 {
 		j.addf(KindHostACLs,
 			"the target has ACLs for single hosts, such as %s, so the guest does not forward requests; "+
 				"admin calls that reach it can fail", a.ACLs[at])
+	}
+	if a.OtherAuthorizer != "" {
+		j.addf(KindAccessDiffers, "the target's authorizer %s may have rules that Kagami cannot read, so the guest "+
+			"does not forward requests; admin calls that reach it can fail", a.OtherAuthorizer)
 	}
 	isRehearsal := j.Reversal != nil && j.Reversal.Rehearsal
 	if len(a.OwnGrants) > 0 && !isRehearsal {

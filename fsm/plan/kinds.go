@@ -384,7 +384,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindAccessDiffers, level: Note,
-		meaning: "ACLs or quotas are narrowed, withheld or without effect on the target.",
+		meaning: "ACLs or quotas are narrowed, withheld or without effect on the target, or it has an authorizer " +
+			"other than Kafka's own.",
 	},
 	{
 		kind: KindUsersMissing, level: Note,

@@ -262,6 +262,7 @@ var cases = []struct {
 
 	{"ACL for a host", plans, "risk host-acls", access(Access{ACLs: []messages.ACL{{Host: "10.0.0.1"}}})},
 	{"ACL for all hosts", plans, "", access(Access{ACLs: []messages.ACL{{Host: "*"}}})},
+	{"other authorizer", plans, "note access-differs", access(Access{OtherAuthorizer: "com.example.Rules"})},
 	{"own denials", feeds, "note access-differs", access(Access{OwnDenials: names})},
 	{"own grants", feeds, "risk own-grants", access(Access{OwnGrants: names})},
 	{"first ACL", feeds, "risk allow-everyone", access(Access{CreatesACLs: true, MayAllowEveryone: true})},
