@@ -388,6 +388,8 @@ type PlannedTopic struct {
 	Partitions        int32             `json:"partitions"`
 	ReplicationFactor int16             `json:"replicationFactor"`
 	Configs           map[string]string `json:"configs,omitempty"`
+	// Replicas has the brokers of each partition. If it is nil, that cluster chooses ReplicationFactor of them.
+	Replicas [][]int32 `json:"-"`
 }
 
 // TargetProgress is the current state of a partition on the target.

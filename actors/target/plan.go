@@ -237,6 +237,7 @@ func (p *planner) selectTopics() (topics []*metadata.Topic) {
 func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 	var existing []*metadata.Topic
 	var created []messages.PlannedTopic
+	view, _ := p.View.Snapshot()
 	for _, t := range p.planReplacements(ctx, slices.Concat(topics, p.comingTopics())) {
 		if _, exists := p.View.Topic(t.Name); exists {
 			existing = append(existing, t)
@@ -244,6 +245,12 @@ func (p *planner) planTopics(ctx context.Context, topics []*metadata.Topic) {
 		}
 		planned, minISR := p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
 		p.SurveyTopic(t).MinISR = minISR
+		// Try the feed's own request, which a CreateTopicPolicy may judge differently. With too few hosts, the target
+		// explains why it refuses the replication factor.
+		replicas := feed.PlaceTopic(view, p.Guest.BrokerID, planned)
+		if len(replicas) > 0 && len(replicas[0]) == int(planned.ReplicationFactor) {
+			planned.Replicas = replicas
+		}
 		created = append(created, planned)
 	}
 

@@ -203,6 +203,12 @@ func (c *Controller) CreateTopics(
 			NumPartitions:     t.Partitions,
 			ReplicationFactor: t.ReplicationFactor,
 		}
+		for n, brokers := range t.Replicas {
+			create.NumPartitions = -1
+			create.ReplicationFactor = -1
+			create.ReplicaAssignment = append(create.ReplicaAssignment,
+				kmsg.CreateTopicsRequestTopicReplicaAssignment{Partition: int32(n), Replicas: brokers})
+		}
 		for key, value := range configs {
 			create.Configs = append(create.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: key, Value: &value})
 		}

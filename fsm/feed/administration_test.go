@@ -67,12 +67,13 @@ func (s *simulation) replicasNote() string {
 
 func TestHandoverLeavesOutAnUnregisteredHost(t *testing.T) {
 	s := fed(t)
+	remaining := without(without(s.kafka.partitions[input].Replicas, guestID), 3)
 	s.kafka.unregister(3)
 	s.truncate(input, 1) // the guest resigns, and must not drop the replica unnoticed
 	s.requireFeedContinues()
 	require.Contains(t, s.replicasNote(), "broker 3 of the target are missing")
 	s.failOver()
-	require.Equal(t, []int32{1, 2}, s.kafka.partitions[input].Replicas)
+	require.Equal(t, remaining, s.kafka.partitions[input].Replicas)
 	require.Regexp(t, "orders.*broker 3 of the target are missing", s.stored.Notes)
 }
 

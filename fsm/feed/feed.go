@@ -257,9 +257,7 @@ func (p *pass) observeView() {
 // That read makes the target create __consumer_offsets, whose replicas must not be placed on the guest.
 func (p *pass) startGuest() {
 	mayStart := p.registered || p.originals.known != nil || !p.Stored.Feeds()
-	isNeeded := mayStart && p.needsGuest()
-	willBeNeeded := p.registered && p.count(TopicAwaited) > 0
-	if !isNeeded && !willBeNeeded {
+	if !mayStart || !p.needsGuest() {
 		return
 	}
 

@@ -252,7 +252,11 @@ func (k *kafkaModel) update(p targets.Partition) {
 }
 
 func (k *kafkaModel) createTopic(name string, configs map[string]string, assignments ...[]int32) error {
-	if _, exists := k.topics[name]; exists {
+	isInvalid := func(replicas []int32) bool {
+		return k.refuses(replicas) ||
+			!slices.ContainsFunc(replicas, func(id int32) bool { return k.brokers[id].Live() })
+	}
+	if _, exists := k.topics[name]; exists || len(assignments) == 0 || slices.ContainsFunc(assignments, isInvalid) {
 		return errRejected
 	}
 	k.counter++

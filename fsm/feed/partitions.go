@@ -237,6 +237,8 @@ func (s step) run() (PartitionState, error) {
 		return s.leave(), nil
 	case !s.live:
 		return PartitionWaiting, s.Guest.Problem
+	case slices.Equal(s.there.Replicas, []int32{s.guestID}):
+		return s.addMissingHosts()
 	case s.there.Leader < 0:
 		return PartitionWaiting, errors.New("it has no leader on the target")
 	case !known:
@@ -264,14 +266,21 @@ func (s step) join() (PartitionState, error) {
 	hosts := s.View.HostsOf(s.there, s.guestID)
 	first := s.View.Partitions[messages.TopicPartition{Topic: s.there.Topic}]
 	wasCreatedWithGuest := s.there.LeaderEpoch == 0 && slices.Contains(s.there.Replicas, s.guestID)
-	switch {
-	case len(s.stored().Lineage) > 0 || isMoving(s.there, s.guestID):
-	case wasCreatedWithGuest && len(without(first.Removing, s.guestID)) > 0: // see planGrowth
+	isNew := wasCreatedWithGuest && len(s.stored().Lineage) == 0 && !isMoving(s.there, s.guestID)
+	if isNew && len(without(first.Removing, s.guestID)) > 0 { // see planGrowth
 		hosts = hosts[:min(len(hosts), max(1, intendedHostCount(first, s.guestID)))]
-	case s.topic.adopted == nil: // a target that cannot cordon the guest may have chosen it in place of a host
-		hosts = addHosts(s.View, s.guestID, s.there, int(s.Stored.ReplicationFactor))
 	}
 
+	s.requests.place.join(s.there, s.guestID, hosts)
+	return PartitionJoining, nil
+}
+
+// addMissingHosts gives hosts to a partition that a target which cannot cordon the guest has assigned to it alone.
+func (s step) addMissingHosts() (PartitionState, error) {
+	hosts := addHosts(s.View, s.guestID, s.there, int(s.topic.ReplicationFactor))
+	if len(hosts) == 0 {
+		return PartitionWaiting, errors.New("it has no replica on the target's brokers, and none of them can take one")
+	}
 	s.requests.place.join(s.there, s.guestID, hosts)
 	return PartitionJoining, nil
 }

@@ -74,6 +74,21 @@ func (pl *placer) cost(host int32, chosen []int32) []int {
 	return []int{stopped, sameRack, leaderships, pl.replicas[host]}
 }
 
+// PlaceTopic returns the hosts of each partition of a new topic. Each gets t.ReplicationFactor of them, or all that
+// accept replicas if those are fewer. The result is nil if there is none. guest is the broker ID of the feed's guest.
+func PlaceTopic(view *targets.Snapshot, guest int32, t messages.PlannedTopic) (replicas [][]int32) {
+	pl := newPlacer(view, guest, t.Name)
+	if len(pl.hosts) == 0 {
+		return nil
+	}
+	for n := range t.Partitions {
+		hosts := pl.fill(nil, int(t.ReplicationFactor), n)
+		pl.count(hosts)
+		replicas = append(replicas, hosts)
+	}
+	return replicas
+}
+
 // addHosts adds running hosts to those of an existing partition until it has count of them, or none is left. A
 // reassignment to a stopped broker would not complete.
 func addHosts(view *targets.Snapshot, guest int32, there targets.Partition, count int) []int32 {

@@ -4,6 +4,7 @@ package feed
 // partitions. This file keeps the guest from undoing such a change, and reports what the change means for a handover.
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -92,6 +93,17 @@ func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.P
 			"assign more %s", t.ReplicationFactor, repair))
 	}
 	return texts
+}
+
+// create adds the request that creates a topic.
+func (a *Place) create(view *targets.Snapshot, guest int32, t messages.PlannedTopic) error {
+	t.Replicas = PlaceTopic(view, guest, t)
+	if t.Replicas == nil {
+		return errors.New("a new topic needs a broker on the target that is registered and not cordoned; add or " +
+			"uncordon one")
+	}
+	a.Create = append(a.Create, t)
+	return nil
 }
 
 // grow adds the requests that give a topic its missing partitions.

@@ -265,9 +265,7 @@ func (s *simulation) place(a *Place) {
 	for _, t := range a.Create {
 		configs := maps.Clone(t.Configs)
 		maps.Copy(configs, targetLock)
-		if slices.ContainsFunc(hostIDs, func(id int32) bool { return k.brokers[id].Live() }) {
-			a.Fail(t.Name, k.createTopic(t.Name, configs, slices.Repeat([][]int32{hostIDs}, int(t.Partitions))...))
-		}
+		a.Fail(t.Name, k.createTopic(t.Name, configs, t.Replicas...))
 	}
 	for _, g := range a.Grow {
 		s.touch(a, g.Topic)

@@ -450,7 +450,8 @@ func (s *simulation) requireRecords(tp messages.TopicPartition, end int64, what 
 
 func (s *simulation) checkHandover(name string, skippedGroups bool) {
 	for tp, p := range s.view.Partitions {
-		if tp.Topic == name && len(without(p.ISR, guestID)) < modelMinISR {
+		needed := min(modelMinISR, len(without(p.Replicas, guestID)))
+		if tp.Topic == name && len(without(p.ISR, guestID)) < max(1, needed) {
 			s.failf("%s is handed over below min.insync.replicas", tp)
 		}
 		if tp.Topic == name && !s.hasLocalLog(tp) {

@@ -282,11 +282,9 @@ func (p *pass) placeTopics(r *requests) {
 		case t.state == TopicAwaited:
 			isStored := t.stored.Name != "" && t.stored == p.Stored.Named(t.Name)
 			isDue := isStored && t.there.ID.IsZero()
-			// A live guest is cordoned, so it gets no replicas by chance.
-			sparesGuest := !p.registered || p.live
-			if isDue && sparesGuest && len(r.place.Create) < topicsAtOnce {
+			if isDue && len(r.place.Create) < topicsAtOnce {
 				t.Configs = p.configs(t)
-				r.place.Create = append(r.place.Create, t.PlannedTopic)
+				p.note(t.Name, r.place.create(p.View, p.guestID, t.PlannedTopic))
 			}
 		case !t.isFollowed() || t.there.Partitions == t.Partitions || p.keepsEarlierCopy(t):
 		case t.there.Partitions > t.Partitions:

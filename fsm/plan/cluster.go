@@ -94,7 +94,8 @@ func (j *judge) version() {
 	version := j.Cluster.Version
 	if version < version43 {
 		j.addf(KindNoCordon, "before metadata.version 4.3 the guest cannot be cordoned, so the target may assign it "+
-			"partitions of topics that are created while it is there; create no topics or partitions meanwhile")
+			"partitions that others create there; create no topics or partitions on the target meanwhile "+
+			"(new ones on the source are safe)")
 	}
 	if version < version39 || version > version44 {
 		j.addf(KindUntestedVersion, "the guest has been tested with metadata.version 3.9 and 4.4, "+

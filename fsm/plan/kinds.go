@@ -108,8 +108,9 @@ var kindTable = []kindInfo{
 		meaning: "The settings lead to the mirror's source, or to another cluster than the one that is meant.",
 	},
 	{
-		kind: KindNoCordon, level: Risk,
-		meaning: "Before `metadata.version` 4.3, the target may assign partitions of new topics to the guest. " +
+		kind:  KindNoCordon,
+		level: Risk,
+		meaning: "Before `metadata.version` 4.3, the target may assign partitions of its own new topics to the guest. " +
 			"The guest gives them back, but avoid creating topics or partitions there.",
 	},
 	{

@@ -29,7 +29,7 @@ func TestTargetMigration(t *testing.T) {
 	migrateToTarget(t, newClusterFixture(t, ClusterOptions{}), kafka.Latest, "move-")
 }
 
-// The target cannot cordon the guest, so it assigns it replicas of the topics that the feed creates.
+// The target cannot cordon the guest.
 func TestTargetMigrationToKafka39(t *testing.T) {
 	requireFaultSuite(t)
 	migrateToTarget(t, newFixture(t, NodeOptions{}), kafka.V39, "move39-", "--accept-risks=no-cordon")
