@@ -63,8 +63,11 @@ type Target struct {
 	Controllers []string `json:"controllers"` // host:port of the controller listeners that are tried first
 	Guest       Guest    `json:"guest"`
 
-	ThrottleBytes     int64 `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
+	ThrottleBytes int64 `json:"throttleBytes"` // per second, for all brokers together; 0 means unlimited
+	// ReplicationFactor is the number of replicas that new topics should have. Unless an operator has chosen it, which
+	// FixedReplication says, it is that of the plan, and they get more once the target has grown.
 	ReplicationFactor int16 `json:"replicationFactor"`
+	FixedReplication  bool  `json:"fixedReplication,omitempty"`
 	// Dedicated means that the target has no other users, so ACLs and quotas are copied as the source has them.
 	Dedicated bool `json:"dedicated"`
 	// OwnUsers lists the SCRAM users that the target had when it was added, in order.
@@ -93,6 +96,11 @@ type Target struct {
 // Feeds reports whether the target is neither being removed nor has ended.
 func (t Target) Feeds() bool { return t.Phase == TargetFeeding }
 
+// ReplicasOf returns the number of replicas for which the min.insync.replicas of one of t's topics is chosen.
+func (t Target) ReplicasOf(topic TargetTopic) int16 {
+	return cmp.Or(topic.Replicas, t.ReplicationFactor)
+}
+
 // Move returns the mark of the topics that a stop moves to t.
 func (t Target) Move() TopicMove { return TopicMove{TargetID: t.ID, ClusterID: t.ClusterID} }
 
@@ -110,6 +118,9 @@ type TargetTopic struct {
 	CreatedAt int64       `json:"createdAt"`
 	TargetID  TopicID     `json:"targetId"` // zero until the target has the topic
 	Stage     TargetStage `json:"stage,omitempty"`
+	// Replicas is the lowest number of replicas that a partition has on the target's own brokers, or 0 if that is not
+	// known yet. It no longer changes once the handover has been stored.
+	Replicas int16 `json:"replicas,omitempty"`
 	// Taken means that the topic's writes were taken away from the target, whose copy is therefore out of date. It
 	// lasts until the topic is mirrored again and the feed adopts that copy. Rewound means that a rewind has taken it.
 	Taken   bool `json:"taken,omitempty"`
@@ -318,7 +329,7 @@ type TargetRequest struct {
 	// lists. This field and the next four apply to plan and add.
 	Config            map[string]string `json:"config,omitempty"`
 	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
-	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // 0 chooses one
+	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // 0 chooses or keeps one
 	// Dedicated sets [Target].Dedicated. If it is nil, a new target is shared, and an existing one stays as it is.
 	// A reversal uses the choice that its target had when it was last fed.
 	Dedicated   *bool    `json:"dedicated,omitempty"`
@@ -366,6 +377,8 @@ type TargetReport struct {
 	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
 	// addition without refusals has then replaced them.
 	NewSettings bool `json:"newSettings,omitempty"`
+	// NewConnection means that those settings include the ones in [TargetRequest].Config.
+	NewConnection bool `json:"newConnection,omitempty"`
 
 	// Partitions is set while a node runs the guest, and always for a return. It is sorted by topic and partition.
 	Partitions []TargetProgress `json:"partitions,omitempty"`
@@ -463,6 +476,8 @@ type ChangeTarget struct {
 	Dedicated     *bool             `json:",omitempty"`
 	Connection    *TargetConnection `json:",omitempty"`
 	Return        *ReturnChange     `json:",omitempty"`
+	// ReplicationFactor, unless it is 0, sets that of the [Target] and its FixedReplication.
+	ReplicationFactor int16 `json:",omitempty"`
 
 	// Adopted and Replaced are added to those of the [Target], in place of any with the same names. Adopted needs
 	// Topics.

@@ -84,7 +84,7 @@ func (p *targetPlanner) changeTarget(c messages.ChangeTarget) error {
 	}
 	changesState := c.Phase != "" || c.Topics != nil || c.CaughtUp
 	changesState = changesState || len(c.Replaced) > 0
-	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil
+	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil || c.ReplicationFactor > 0
 	if !changesState && !changesSettings && c.Return == nil {
 		return nil
 	}
@@ -154,6 +154,10 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 	}
 	if c.ThrottleBytes != nil {
 		t.ThrottleBytes = *c.ThrottleBytes
+	}
+	if c.ReplicationFactor > 0 {
+		t.ReplicationFactor = c.ReplicationFactor
+		t.FixedReplication = true
 	}
 	if c.Dedicated != nil {
 		t.Dedicated = *c.Dedicated

@@ -41,6 +41,12 @@ type Policy struct {
 
 const standardAuthorizer = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
 
+// DefaultReplicas returns the target's default.replication.factor, or 0 if that is unknown.
+func (p *Policy) DefaultReplicas() int {
+	n, _ := strconv.Atoi(p.Configs[config.DefaultReplicationFactor])
+	return n
+}
+
 // addNode adds what the configs of one node, or the error of reading them, say about access.
 func (p *Policy) addNode(configs map[string]string, err error) {
 	p.MayAllowEveryone = p.MayAllowEveryone || err != nil || mayAllowEveryone(configs)

@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -262,13 +261,6 @@ func (p *Plan) TryGuest(ctx context.Context) {
 	}
 	listener.Close()
 	found.Host = listener.Endpoints[0].Host
-}
-
-// ReplicationFactor returns the replication factor of new topics on the target. requested is the operator's choice, or
-// 0.
-func (p *Plan) ReplicationFactor(requested int16) int16 {
-	const usualReplicas = 3
-	return cmp.Or(requested, int16(max(p.Description.ReplicationFactor, min(usualReplicas, len(p.Hosts)))))
 }
 
 // Names returns the names of the topics.

@@ -24,7 +24,7 @@ func (ts *Targets) ConfigsAfterFailover(
 	target := image.Target(mirror)
 	defaults := config.TopicValues(nil, standby.Configs)
 	return func(t *metadata.Topic) config.Values {
-		planned, _ := guest.PlanTopic(t, node, target.ReplicationFactor, defaults)
+		planned, _ := guest.PlanTopic(t, node, target.ReplicasOf(target.Topic(t)), defaults)
 		if adopted := target.Adoption(t.Name, target.Topic(t).TargetID); adopted != nil {
 			maps.Copy(planned.Configs, adopted.Kept)
 		}

@@ -95,11 +95,12 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 	out := make([]feed.LocalTopic, len(topics))
 	for i, t := range topics {
 		local, known := j.topics[t]
-		if !known {
+		replicas := stored.ReplicasOf(stored.Topic(t))
+		if !known || local.ReplicationFactor != replicas {
 			local = localTopic(t)
 			local.Moves = stored.Moves(t)
 			if j.policy != nil {
-				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, stored.ReplicationFactor, j.policy.Defaults)
+				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, replicas, j.policy.Defaults)
 				if adopted := stored.Adoption(t.Name, stored.Topic(t).TargetID); adopted != nil && adopted.ByReturn {
 					keepOwnConfigs(&local, *adopted, *j.policy)
 				}

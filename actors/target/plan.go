@@ -15,6 +15,7 @@ import (
 	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/internal/invariant"
+	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -189,7 +190,10 @@ func (p *planner) check(ctx context.Context) {
 		p.Settings.Listener = withFreePorts(p.Settings.Listener, true)
 	}
 	p.PlanGuest(ctx)
-	p.report.ReplicationFactor = p.ReplicationFactor(p.req.ReplicationFactor)
+	view, _ := p.View.Snapshot()
+	p.report.ReplicationFactor = p.req.ReplicationFactor
+	p.report.FixedReplication = p.req.ReplicationFactor > 0
+	p.report.ReplicationFactor = feed.ReplicationFactor(p.report.Target, view, p.Policy.DefaultReplicas())
 	if p.returning != nil {
 		p.checkReturn(ctx, topics)
 		return
@@ -346,16 +350,54 @@ func tenantTopics(image *metadata.Image, view *kraft.Snapshot, t *metadata.Targe
 	})
 }
 
+// snapshot returns the target's metadata, once that has been read.
+func (r *run) snapshot() (*kraft.Snapshot, error) {
+	if !r.view.CurrentAt(r.started) {
+		return nil, errors.New("the target's metadata has not been read yet; see kagami target status")
+	}
+	view, _ := r.view.Snapshot()
+	return view, nil
+}
+
 func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, error) {
 	r, err := s.runOf(mirror)
 	if err != nil {
 		return nil, err
 	}
-	if !r.view.CurrentAt(r.started) {
-		return nil, errors.New("the target's metadata has not been read yet; see kagami target status")
+	view, err := r.snapshot()
+	if err != nil {
+		return nil, err
 	}
-	view, _ := r.view.Snapshot()
 	return tenantTopics(s.node.Store.Image(), view, r.stored()), nil
+}
+
+func (s *Service) localHostCount(_ context.Context, id string) (int, error) {
+	r, err := s.runByID(id)
+	if err != nil {
+		return 0, err
+	}
+	view, err := r.snapshot()
+	if err != nil {
+		return 0, err
+	}
+	return view.CountHosts(), nil
+}
+
+// newReplicationFactor returns the replication factor that a request gives to a target that is being fed, or 0 if it
+// changes nothing.
+func (s *Service) newReplicationFactor(ctx context.Context, t *metadata.Target, requested int16) (int16, error) {
+	if requested == 0 || (t.FixedReplication && requested == t.ReplicationFactor) {
+		return 0, nil
+	}
+	hosts, err := guest.CallNode(ctx, s.node, hostCountCall, s.node.Store.Image().Controller(), t.ID)
+	if err != nil {
+		return 0, fmt.Errorf("count the target's brokers: %w", err)
+	}
+	if int(requested) > hosts {
+		return 0, fmt.Errorf("%w: the replication factor is %d, but the target has only %s; choose a lower one, "+
+			"or add brokers first", messages.ErrInvalidRequest, requested, plural.Count(hosts, "registered broker"))
+	}
+	return requested, nil
 }
 
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
@@ -366,7 +408,11 @@ func (s *Service) replaceSettings(
 	if err := checkReplaceable(t, s.node.Store.Image().TopicsOfMirror(t.Mirror), req.Replace); err != nil {
 		return none, err
 	}
-	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
+	factor, err := s.newReplicationFactor(ctx, t, req.ReplicationFactor)
+	if err != nil {
+		return none, err
+	}
+	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, ReplicationFactor: factor}
 	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
 		change.Return = &messages.ReturnChange{Decisions: req.Decisions}
 	}
@@ -403,7 +449,7 @@ func (s *Service) replaceSettings(
 		}
 	}
 
-	isNew := change.Dedicated != nil || change.Connection != nil || change.Return != nil
+	isNew := change.Dedicated != nil || change.Connection != nil || change.Return != nil || factor > 0
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
@@ -413,6 +459,7 @@ func (s *Service) replaceSettings(
 
 	report := s.reportOf(ctx, t.Target)
 	report.NewSettings = isNew
+	report.NewConnection = change.Connection != nil
 	report.Verdict = verdict
 	return report, nil
 }

@@ -54,6 +54,7 @@ func (p *planner) planAdoptions(ctx context.Context, topics []*metadata.Topic) e
 		candidates = append(candidates, c)
 		p.report.Adopted = append(p.report.Adopted, c.adopted)
 		p.report.Topics = append(p.report.Topics, messages.TargetTopic{
+			Replicas:  c.ReplicationFactor,
 			Name:      t.Name,
 			CreatedAt: t.CreatedAt,
 			TargetID:  c.adopted.TargetID,
@@ -106,7 +107,8 @@ func (p *planner) newCandidate(t *metadata.Topic, original kraft.Original) *cand
 		original = p.originalForReturn(t, original)
 	}
 	c := &candidate{LocalTopic: localTopic(t), own: maps.Collect(maps.All(there.Configs))}
-	c.PlannedTopic, c.MinISR = p.PlanTopic(t, p.report.ReplicationFactor, p.Policy.Defaults)
+	view, _ := p.View.Snapshot()
+	c.PlannedTopic, c.MinISR = p.PlanTopic(t, view.CountReplicas(t.Name, p.Guest.BrokerID), p.Policy.Defaults)
 	c.adopted = messages.AdoptedTopic{
 		Name:       t.Name,
 		TargetID:   there.ID,

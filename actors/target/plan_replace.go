@@ -158,6 +158,10 @@ func (s *Service) replaceBlocked(
 	if err := checkReplaceable(t, image.TopicsOfMirror(t.Mirror), req.Replace); err != nil {
 		return none, err
 	}
+	factor, err := s.newReplicationFactor(ctx, t, req.ReplicationFactor)
+	if err != nil {
+		return none, err
+	}
 	topics := findBlocked(image, req)
 	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
 	p, err := s.newPlanner(ctx, req, survey)
@@ -177,7 +181,12 @@ func (s *Service) replaceBlocked(
 		if err := p.lockAdopted(ctx); err != nil {
 			return none, err
 		}
-		change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, Replaced: p.report.Replaced}
+		change := messages.ChangeTarget{
+			Mirror:            t.Mirror,
+			ID:                t.ID,
+			Replaced:          p.report.Replaced,
+			ReplicationFactor: factor,
+		}
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
 			return none, err
 		}

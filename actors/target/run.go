@@ -238,6 +238,9 @@ func (r *run) input() feed.Input {
 		Rejection:    state.Rejection,
 	}}
 	in.Topics, in.Unready = r.job.Topics(image)
+	if policy := r.job.policy; policy != nil {
+		in.DefaultReplicas = policy.DefaultReplicas()
+	}
 	in.View, in.ViewAt = r.view.Snapshot()
 	switch _, err := r.view.Status(); {
 	case err != nil && in.Now.Sub(in.ViewAt) > feed.ViewAgeMax:

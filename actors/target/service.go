@@ -24,8 +24,8 @@ import (
 // superviseInterval is how often a node with an unfinished target checks whether it is the controller.
 const superviseInterval = 200 * time.Millisecond
 
-// The requests that nodes send each other for a target. newsCall and reportCall take its ID, and the others that take
-// a string take the mirror's name.
+// The requests that nodes send each other for a target. newsCall, reportCall and hostCountCall take its ID, and the
+// others that take a string take the mirror's name.
 const (
 	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
 	syncedCall    bus.Method[string, []string]                            = "target.synced-topics"
@@ -34,6 +34,7 @@ const (
 	standbyCall   bus.Method[string, *protection.Standby]                 = "target.standby"
 	reportCall    bus.Method[string, messages.TargetReport]               = "target.report"
 	ownTopicsCall bus.Method[string, []string]                            = "target.own-topics"
+	hostCountCall bus.Method[string, int]                                 = "target.host-count"
 )
 
 // Config holds what a Service needs from the node. All fields are required.
@@ -108,6 +109,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 		standbyCall.Route(s.localStandby),
 		reportCall.Route(s.localReport),
 		ownTopicsCall.Route(s.localOwnTopics),
+		hostCountCall.Route(s.localHostCount),
 	)
 	if err != nil {
 		return nil, err

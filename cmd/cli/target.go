@@ -34,7 +34,7 @@ func targetAddCommand() *cobra.Command {
 		Long: `Show the plan, ask for confirmation, and start to feed the target. Its topics are locked until kagami switchover
 or kagami failover makes them writable. Topics that it has from an earlier copy are adopted, and get only the difference.
 kagami status shows how far it is behind. If the mirror has its target already, the command replaces its settings, such
-as a password, and --throttle and --dedicated change those options.`,
+as a password, and --throttle, --replication-factor and --dedicated change those options.`,
 		Example: "  kagami target add --target standby:9092\n  kagami target add --target-config " +
 			"target.properties --dry-run",
 	}
@@ -98,7 +98,7 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 	throttle := cmd.Flags().String("throttle", "0",
 		"limit the copy to this many `BYTES` per second, e.g. 50MiB; 0 means unlimited")
 	cmd.Flags().Int16Var(&req.ReplicationFactor, "replication-factor", 0,
-		"replicas of the topics that are created on the target (default: chosen by the plan)")
+		"replicas of new topics on the target (default: one per broker up to 3, or its own default if higher)")
 	dedicated := cmd.Flags().Bool("dedicated", false,
 		"the target has no other users, so copy wildcard and prefixed ACLs and all quotas whole")
 	cmd.Flags().StringSliceVar(&req.Replace, "replace", nil,

@@ -161,7 +161,6 @@ type Description struct {
 	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
 	Controllers        []string
 	ControllerProtocol string
-	ReplicationFactor  int // default.replication.factor
 	MinISR             int // the default min.insync.replicas
 	// Denied lists the operations on the cluster that the guest needs and the user lacks. Kafka reveals a user's
 	// operations only if the user has DESCRIBE. Without it, Denied has at least ALTER and CLUSTER_ACTION, and Unsure is
@@ -293,7 +292,6 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 		configs["controller.quorum.bootstrap.servers"])) {
 		d.Controllers = append(d.Controllers, voter[strings.Index(voter, "@")+1:])
 	}
-	d.ReplicationFactor, _ = strconv.Atoi(configs["default.replication.factor"]) // 0 if the broker does not report it
 	d.MinISR, _ = strconv.Atoi(configs["min.insync.replicas"])
 	return d, nil
 }

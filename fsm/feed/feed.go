@@ -30,6 +30,8 @@ type Input struct {
 	View   *targets.Snapshot
 	ViewAt time.Time
 	Guest  Guest
+	// DefaultReplicas is the target's default.replication.factor, or 0.
+	DefaultReplicas int
 	// Unready, if set, says why the target cannot be observed. The feed then changes nothing there.
 	Unready error
 }
@@ -37,7 +39,7 @@ type Input struct {
 // LocalTopic is a topic of the mirror.
 type LocalTopic struct {
 	// PlannedTopic holds the configs that the topic gets on the target once it is released. MinISR is the
-	// min.insync.replicas that then applies.
+	// min.insync.replicas that then applies. The feed chooses the replicas and their number itself.
 	messages.PlannedTopic
 	MinISR        int
 	CreatedAt     int64 // see [metadata.Topic]

@@ -9,6 +9,17 @@ import (
 	"kagami/messages/targets"
 )
 
+// ReplicationFactor returns the number of replicas that a target's topics should have on its hosts. theirDefault is the
+// target's default.replication.factor, or 0. A stopped host counts, because a topic keeps its replicas after the host
+// has returned.
+func ReplicationFactor(t messages.Target, view *targets.Snapshot, theirDefault int) int16 {
+	const usualReplicas = 3
+	if t.FixedReplication {
+		return t.ReplicationFactor
+	}
+	return max(t.ReplicationFactor, int16(theirDefault), int16(min(usualReplicas, view.CountHosts())))
+}
+
 // placer chooses hosts for the partitions of one topic. The feed cannot leave that to Kafka, which would count the
 // guest toward the replication factor. Like Kafka's StripedReplicaPlacer, it puts the replicas of a partition into
 // different racks, spreads the preferred leaders and the replicas over the brokers, and uses stopped brokers last.

@@ -60,7 +60,7 @@ func (p *pass) beginRelease() {
 		g.current = nil
 	default:
 		var notes []string
-		for _, f := range describeReplicas(p.View, p.guestID, p.topicsThat(r.includes)) {
+		for _, f := range p.describeReplicas(p.topicsThat(r.includes)) {
 			notes = append(notes, f.String())
 		}
 		p.store(messages.ChangeTarget{

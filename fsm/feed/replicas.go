@@ -55,11 +55,11 @@ func checkJoin(view *targets.Snapshot, there targets.Partition, guest int32, add
 
 // describeReplicas returns notes about the topics that a handover leaves with other replicas than they should have.
 // Their texts hold both before and after it.
-func describeReplicas(view *targets.Snapshot, guest int32, topics iter.Seq[topic]) (notes []protection.Finding) {
+func (p *pass) describeReplicas(topics iter.Seq[topic]) (notes []protection.Finding) {
 	byText := map[string][]string{}
 	for t := range topics {
 		for tp := range t.partitions {
-			for _, text := range replicaFaults(view, guest, t, view.Partitions[tp]) {
+			for _, text := range p.replicaFaults(t, p.View.Partitions[tp]) {
 				byText[text] = append(byText[text], t.Name)
 			}
 		}
@@ -74,8 +74,10 @@ func describeReplicas(view *targets.Snapshot, guest int32, topics iter.Seq[topic
 	return notes
 }
 
-func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.Partition) (texts []string) {
+func (p *pass) replicaFaults(t topic, there targets.Partition) (texts []string) {
 	const repair = "with kafka-reassign-partitions.sh"
+	view := p.View
+	guest := p.guestID
 	for _, id := range view.MissingHosts(there, guest) {
 		texts = append(texts, fmt.Sprintf("the replicas on broker %d of the target are missing, because that broker "+
 			"was unregistered; a handover leaves them out, so assign others %s", id, repair))
@@ -88,9 +90,10 @@ func replicaFaults(view *targets.Snapshot, guest int32, t topic, there targets.P
 		texts = append(texts, fmt.Sprintf("a reassignment on the target cannot complete, because it was adding "+
 			"broker %d when that was unregistered; cancel it and begin another %s", id, repair))
 	}
-	if t.adopted == nil && there.Leader == guest && len(there.Replicas)-1 < int(t.ReplicationFactor) {
+	keepsOwnFactor := t.adopted != nil && !p.Stored.FixedReplication
+	if !keepsOwnFactor && there.Leader == guest && len(there.Replicas)-1 < int(t.ReplicationFactor) {
 		texts = append(texts, fmt.Sprintf("some partitions have fewer than %d replicas on the target's brokers; "+
-			"assign more %s", t.ReplicationFactor, repair))
+			"assign more %s, or choose fewer with kagami target add --replication-factor", t.ReplicationFactor, repair))
 	}
 	return texts
 }

@@ -93,7 +93,7 @@ func (p reporter) describe() Status {
 	var short protection.Finding
 	if p.Unready == nil {
 		s.Findings = slices.Concat(s.Findings, p.describeISRs(), p.describeGuest())
-		s.Findings = append(s.Findings, describeReplicas(p.View, p.guestID, p.topicsThat(topic.isFollowed))...)
+		s.Findings = append(s.Findings, p.describeReplicas(p.topicsThat(topic.isFollowed))...)
 		short, _ = protection.Find(s.Findings, protection.KindTargetISR)
 		p.addUnderReplicated(&s)
 	}

@@ -92,7 +92,9 @@ func (f *Feed) count(state TopicState) (n int) {
 // sortTopics finds the state of each topic.
 func (p *pass) sortTopics() {
 	p.topics = make([]topic, len(p.Topics))
+	factor := ReplicationFactor(p.Stored.Target, p.View, p.DefaultReplicas)
 	for i, local := range p.Topics {
+		local.ReplicationFactor = factor
 		t := topic{LocalTopic: local, there: p.View.Topics[local.Name]}
 		if stored := p.Stored.Named(local.Name); stored.CreatedAt == local.CreatedAt {
 			t.stored = stored
@@ -114,7 +116,11 @@ func (p *pass) sortTopics() {
 
 	// A promoted topic affects the states of the others, so those come second.
 	for i := range p.topics {
-		p.topics[i].state = p.classify(&p.topics[i])
+		t := &p.topics[i]
+		t.state = p.classify(t)
+		if p.Stored.Feeds() && t.isOurs() && t.stored.Stage == messages.TargetFed {
+			t.stored.Replicas = p.View.CountReplicas(t.Name, p.guestID)
+		}
 	}
 }
 

@@ -195,6 +195,10 @@ var cases = []struct {
 	{"reassigning", returning, "refusal reassigning", partition(func(p *Partition) { p.Reassigning = true })},
 	{"one replica behind", plans, "note replica-behind", partition(func(p *Partition) { p.InSync = p.InSync[:2] })},
 	{"two replicas behind", plans, "risk under-min-isr", partition(func(p *Partition) { p.InSync = p.InSync[:1] })},
+	{"new topic with two brokers down", plans, "risk under-min-isr", func(s *Survey) {
+		s.Topics[0].There = nil
+		s.Cluster.Hosts = 1
+	}},
 	{"no spare", plans, "note no-spare-replica", topic(func(t *Topic) {
 		t.There = nil
 		t.MinISR = 3

@@ -150,7 +150,7 @@ func (j *judge) topics() {
 }
 
 func (j *judge) newTopics() {
-	var otherMinISR, withoutSpare []string
+	var otherMinISR, withoutSpare, underMinISR []string
 	var replicas int16
 	for _, t := range j.Topics {
 		if len(t.There) > 0 {
@@ -159,6 +159,9 @@ func (j *judge) newTopics() {
 		replicas = t.ReplicationFactor
 		if t.SourceMinISR != 0 && t.SourceMinISR != t.MinISR {
 			otherMinISR = append(otherMinISR, fmt.Sprintf("%s (%d instead of %d)", t.Name, t.MinISR, t.SourceMinISR))
+		}
+		if min(t.MinISR, int(replicas)) > j.Cluster.Hosts && t.Err == "" {
+			underMinISR = append(underMinISR, t.Name)
 		}
 		if t.MinISR >= int(replicas) && j.Cluster.Hosts > 1 {
 			withoutSpare = append(withoutSpare, t.Name)
@@ -170,6 +173,8 @@ func (j *judge) newTopics() {
 			"or would not let %s lose one: %s",
 			config.MinInsyncReplicas, plural.Count(replicas, "replica"), messages.ShortList(otherMinISR))
 	}
+	j.addTopics(KindUnderMinISR, underMinISR, "the target has fewer running brokers than the min.insync.replicas of "+
+		"these topics, so they cannot move there; start its other brokers, or unregister those that are gone")
 	j.addTopics(KindNoSpareReplica, withoutSpare, fmt.Sprintf("these topics need every replica on the target (%d) to "+
 		"reach their %s, so a failover waits while one of those brokers is down; "+
 		"use a higher --replication-factor or a lower minimum", replicas, config.MinInsyncReplicas))

@@ -3,7 +3,11 @@ package targets
 // Kafka refuses an assignment that names an unregistered or a cordoned broker, even if that broker has the replica
 // already. See validateManualPartitionAssignment in its ReplicationControlManager.
 
-import "slices"
+import (
+	"slices"
+
+	"kagami/messages"
+)
 
 func except(brokers []int32, omit func(id int32) bool) []int32 {
 	return slices.DeleteFunc(slices.Clone(brokers), omit)
@@ -18,6 +22,36 @@ func (p Partition) Intended() []int32 {
 func (s *Snapshot) IsRegistered(broker int32) bool {
 	_, registered := s.Brokers[broker]
 	return registered
+}
+
+// CountHosts returns the number of registered brokers that are not guests. They need not be running.
+func (s *Snapshot) CountHosts() (n int) {
+	for _, b := range s.Brokers {
+		if !b.Guest {
+			n++
+		}
+	}
+	return n
+}
+
+// CountReplicas returns the lowest number of replicas that a partition of a topic has besides the guests', or 0 if the
+// topic does not exist. A partition that is being reassigned counts with the lower of its old and its new number.
+func (s *Snapshot) CountReplicas(topic string, guest int32) (lowest int16) {
+	count := func(p Partition, omitted []int32) (n int16) {
+		for _, id := range p.Replicas {
+			if id != guest && !s.Brokers[id].Guest && !slices.Contains(omitted, id) {
+				n++
+			}
+		}
+		return n
+	}
+	for i := range s.Topics[topic].Partitions {
+		p := s.Partitions[messages.TopicPartition{Topic: topic, Partition: i}]
+		if n := min(count(p, p.Adding), count(p, p.Removing)); i == 0 || n < lowest {
+			lowest = n
+		}
+	}
+	return lowest
 }
 
 // HostsOf returns the registered brokers among a partition's intended replicas, in order and without the guest.

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -14,7 +15,7 @@ import (
 )
 
 func TestTargetOfOneBrokerGetsNewTopicsAndPartitions(t *testing.T) {
-	requireFaultSuite(t)
+	t.Parallel()
 	for _, version := range []kafka.Version{kafka.V39, kafka.Latest} {
 		t.Run(string(version), func(t *testing.T) { checkTargetOfOneBroker(t, version) })
 	}
@@ -54,4 +55,48 @@ func checkTargetOfOneBroker(t *testing.T, version kafka.Version) {
 	w.onTarget.requireReturned(w.snapshotLogs(w.b, first, late))
 	_, err = w.write(late)
 	require.NoError(t, err)
+}
+
+func TestNewTopicsGetReplicasOnTheRegisteredBrokers(t *testing.T) {
+	t.Parallel()
+	const prefix = "replicas-"
+	c := kafka.Start(t, kafka.Options{Brokers: 3, ClusterID: kafka.OtherClusterID,
+		Properties: settings("broker.session.timeout.ms=9000")})
+	require.NoError(t, c.Stop(3))
+	fix := newFixture(t, NodeOptions{})
+	create := func(name string) {
+		fix.createTopic(prefix+name, 2, 1)
+		fix.produceToSource(prefix+name, Records{Count: 100})
+		fix.alterTopic(fix.a, prefix+name, map[string]*string{"min.insync.replicas": new("2")})
+	}
+	create("first")
+	fix.createMirror("m")
+	w := fix.addTarget(c, prefix)
+	awaitReplicas := func(name string, hosts int) {
+		w.awaitPartitions(prefix+name, fmt.Sprint(hosts, " replicas and the guest"), func(p kadm.PartitionDetail) bool {
+			return !isHost(p.Leader) && len(p.Replicas) == hosts+1
+		})
+	}
+	create("default")
+	awaitReplicas("first", 3)
+	awaitReplicas("default", 3)
+
+	require.Contains(t, w.kagami(1, "target", "add", "--replication-factor", "4"), "only 3 registered brokers")
+	require.Contains(t, w.kagami(0, "target", "add", "--replication-factor", "1"), "New topics get 1 replica,")
+	create("single")
+	awaitReplicas("single", 1)
+	w.kagami(0, "target", "add", "--replication-factor", "3")
+	require.Contains(t, w.kagami(0, "target", "add", "--replication-factor", "3"), "nothing was changed")
+	create("triple")
+	awaitReplicas("triple", 3)
+	w.awaitStatus("fewer than 3 replicas")
+	require.Regexp(t, `replicas-single[^,]*fewer than 3 replicas`, w.kagami(0, "status", "--wait", "2m"))
+
+	w.kagami(0, "failover", "--yes")
+	for name, minISR := range map[string]string{"first": "2", "default": "2", "single": "", "triple": "2"} {
+		w.awaitOverride(prefix+name, "min.insync.replicas", minISR)
+		offset, err := w.write(prefix + name)
+		require.NoError(t, err, name)
+		require.Positive(t, offset, name)
+	}
 }

@@ -149,9 +149,14 @@ func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThr
 		return nil, err
 	case r.check(request) != nil:
 		return r, r.check(request)
+	case r.NewConnection:
+		c.logf("The target's settings have been replaced, which pauses the copy for about ten seconds. " +
+			"Check kagami status in a minute.")
+	case r.NewSettings && request.ReplicationFactor > 0:
+		c.logf("The options are stored. New topics get %s, and kagami status names the topics that have fewer.",
+			plural.Count(r.ReplicationFactor, "replica"))
 	case r.NewSettings:
-		c.logf("The target's settings have been replaced. New settings for its connection pause the copy for about " +
-			"ten seconds. Check kagami status in a minute.")
+		c.logf("The options are stored. Check kagami status in a minute.")
 	case slices.ContainsFunc(request.Replace, func(name string) bool { return !r.Replaced[name].IsZero() }):
 		c.logf("The consent to the replacement is stored. To wait for it, run: kagami status --wait 1h")
 	case !setThrottle:
@@ -371,7 +376,7 @@ func (r *Report) String() string {
 	if r.Problem != "" {
 		b.linef("Problem:  %s", r.Problem)
 	}
-	if r.NewSettings && len(r.Refusals)+len(r.Risks) == 0 {
+	if r.NewConnection && len(r.Refusals)+len(r.Risks) == 0 {
 		b.linef("The given settings are new. The target accepts their login, but has yet to connect to the " +
 			"guest with them.")
 	}

@@ -54,6 +54,9 @@ func (b Batch) describeTarget(before, now *metadata.Target) (details []string) {
 	if now.ThrottleBytes != before.ThrottleBytes {
 		details = append(details, fmt.Sprintf("throttle %d bytes/s", now.ThrottleBytes))
 	}
+	if now.FixedReplication && (!before.FixedReplication || now.ReplicationFactor != before.ReplicationFactor) {
+		details = append(details, fmt.Sprintf("replication factor %d", now.ReplicationFactor))
+	}
 	if now.Dedicated != before.Dedicated {
 		details = append(details, fmt.Sprintf("dedicated %t", now.Dedicated))
 	}
