@@ -86,6 +86,8 @@ func (o *operator) clientOf(c *site, opts ...kgo.Opt) *kgo.Client {
 	}
 	// The kit's frequent refreshes would keep a core busy during an outage.
 	own := []kgo.Opt{kgo.MetadataMinAge(servicePace), kgo.RecordPartitioner(kgo.ManualPartitioner())}
+	// franz-go otherwise takes a broker that stops during a connection's first request for one that requires SASL.
+	own = append(own, kgo.AlwaysRetryEOF())
 	return testkit.Client(o.t, address, slices.Concat(c.options, own, opts)...)
 }
 
