@@ -74,7 +74,7 @@ func (r *Report) AddFixes(source string) {
 
 // blocksReturn reports whether the switchover of r's return would refuse because f locks applications out.
 func (r *Report) blocksReturn(f Finding) bool {
-	locksOut := f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers
+	locksOut := f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers || f.Kind == KindTargetProducers
 	isReturning := func(topic string) bool { return r.Cycle[topic].State == cycle.ReturnReady }
 	return f.Risk && locksOut && slices.ContainsFunc(f.For, isReturning)
 }

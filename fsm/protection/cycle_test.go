@@ -186,6 +186,13 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 			},
 			`\| check \| waive target-users`,
 		},
+		"producer that would fail after a return": {
+			Report{
+				Cycle:    only(cycle.ReturnReady, 0),
+				Findings: []Finding{{Kind: KindTargetProducers, Risk: true, Text: "low epoch", For: []string{"x"}}},
+			},
+			`\| check \| waive target-producers`,
+		},
 		"failed return": {
 			Report{Cycle: only(cycle.Returning, 0), Return: &Return{Failed: true, Problem: "why"}},
 			`has failed.*why.*\| target remove`,
