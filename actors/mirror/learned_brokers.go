@@ -102,13 +102,6 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 // withoutGuests returns the source's brokers apart from this cluster's guests there. A guest still responds when the
 // source is lost, so the outage would not count as one that calls for a failover.
 func withoutGuests(view *SourceView, image *metadata.Image) []fetch.Broker {
-	guests := map[messages.NodeID]bool{}
-	for _, m := range image.Mirrors() {
-		for _, t := range image.Targets(m.Name) {
-			if t.ClusterID == view.ClusterID {
-				guests[messages.NodeID(t.Guest.BrokerID)] = true
-			}
-		}
-	}
+	guests := image.Guests(view.ClusterID)
 	return slices.DeleteFunc(slices.Clone(view.Brokers), func(b fetch.Broker) bool { return guests[b.ID] })
 }

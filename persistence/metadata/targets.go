@@ -180,6 +180,19 @@ func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover 
 	return start
 }
 
+// Guests returns the broker IDs that this cluster's guests have, or have had, in another cluster.
+func (i *Image) Guests(clusterID string) map[messages.NodeID]bool {
+	guests := map[messages.NodeID]bool{}
+	for _, m := range i.Mirrors() {
+		for _, t := range i.Targets(m.Name) {
+			if t.ClusterID == clusterID {
+				guests[messages.NodeID(t.Guest.BrokerID)] = true
+			}
+		}
+	}
+	return guests
+}
+
 // Moves reports whether a stop has made a topic read-only so that t gets it.
 func (t *Target) Moves(local *Topic) bool { return local.Move.TargetID == t.ID }
 

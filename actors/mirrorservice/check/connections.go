@@ -61,6 +61,8 @@ func (c *checker) checkConnections(ctx context.Context) {
 	}
 	cluster := seeds[first].cluster
 	c.clusterID = cluster.ID
+	guests := c.node.Image.Guests(cluster.ID) // the mirror does not need them, and they may turn its user away
+	cluster.Brokers = slices.DeleteFunc(cluster.Brokers, func(b fetch.Broker) bool { return guests[b.ID] })
 	slices.SortFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) })
 	var addresses []string
 	for _, b := range cluster.Brokers {
