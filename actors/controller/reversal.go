@@ -45,9 +45,7 @@ func (p *reversalPlanner) reverseMirror(c messages.ReverseMirror) error {
 		if t == nil || t.Mirror != c.Mirror || !former.HasHandedOver(t) {
 			return fmt.Errorf("%w: topic %s has not moved to the target", messages.ErrInvalidRequest, name)
 		}
-		start := former.StartAfterReversal(t, c.SourceIDs[name], c.Handovers[name])
-		start.Principal = c.Principal
-		start.OffsetsPending = p.img.Offset()
+		start := former.StartAfterReversal(t, c.SourceIDs[name], c.Handovers[name]).Again(p.img, c.Principal)
 		if c.Next.Target.ID != "" {
 			start.Reversal.HandedOverBy = messages.TopicID{}
 		}
@@ -157,14 +155,11 @@ func (p *reversalPlanner) mirrorReturned(c messages.MirrorReturned) error {
 		if t == nil || !returned.HasReturned(t) {
 			return fmt.Errorf("%w: topic %s has not moved to %s", messages.ErrInvalidRequest, name, returned.Address)
 		}
-		start := withLastEpochs(t.Start, c.LastEpochs[name])
-		start.Principal = c.Principal
+		start := withLastEpochs(t.Start, c.LastEpochs[name]).Again(p.img, c.Principal)
 		start.Forced = true
 		start.AfterReturn = true
 		start.Reversal = nil
-		start.Deletion = messages.SourceDeletion{}
 		start.SourceID = new(returned.Topic(t).TargetID)
-		start.OffsetsPending = p.img.Offset()
 		p.setStart(t.ID, start)
 		p.updateTopicConfig(name, config.MirrorConfigsPending, "true")
 		desired.set(name, messages.DesiredActive)

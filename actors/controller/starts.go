@@ -128,13 +128,10 @@ func (p *startPlanner) storeStart(id messages.TopicID, requested messages.Mirror
 	t := p.img.Topic(requested.Name)
 	var start metadata.TopicStart
 	if t != nil { // a new topic has nothing to truncate, and no group offsets of its own
-		start = t.Start
-		start.Principal = c.Principal
-		start.OffsetsPending = p.img.Offset()
+		start = t.Start.Again(p.img, c.Principal)
 	}
 	start.Forced = c.Force
 	start.AfterReturn = false
-	start.Deletion = messages.SourceDeletion{}
 	if start.Reversal != nil {
 		start.Reversal = &messages.TopicReversal{ID: start.Reversal.ID, Restarted: true}
 	}

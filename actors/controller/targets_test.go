@@ -113,6 +113,7 @@ func TestReversalExchangesSourceAndTargetAtOnce(t *testing.T) {
 	m := f.img.Mirror("m")
 	require.True(t, a.IsMirrored() && a.Move.IsZero() && a.IsCopyOf(onC))
 	require.Equal(t, onA, a.Start.Reversal.HandedOverBy)
+	require.Greater(t, a.MirroredSince(), f.img.Topic("b").MirroredSince(), "only a is known to be on the new source")
 	require.Equal(t, [2]string{"c:9092", "c"}, [2]string{
 		m.Configs[config.BootstrapServers], m.Configs[config.MirrorSourceClusterID],
 	})

@@ -131,6 +131,6 @@ func (l Local) describeDeleted(c *Checks, recreated []string) []protection.Findi
 			"deleted on the source while the copy was behind, so it may lack records"+advice),
 		topicFinding(protection.KindDeleted, others, "deleted on the source"+advice),
 		topicNote(protection.KindDeleted, ordinary, "deleted on the source; a copy never expires, so remove it with "+
-			"kagami retire --quarantine, and name topics that come and go in mirror.topics.ephemeral"),
+			"kagami retire --quarantine --topics TOPICS, and name topics that come and go in mirror.topics.ephemeral"),
 	)
 }

@@ -49,6 +49,15 @@ func (e *estate) apply(records ...metadata.Record) {
 	e.image = delta.New
 }
 
+func (e *estate) replaceSource() {
+	e.apply(metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.source.cluster.id", new("B")))
+}
+
+func (e *estate) startAgain(name string) {
+	t := e.image.Topic(name)
+	e.apply(metadata.TopicStartRecord(t.ID, t.Start.Again(e.image, "")))
+}
+
 // delete deletes topics on the source, just after a round that their copies have covered.
 func (e *estate) delete(names ...string) {
 	for _, name := range names {
@@ -105,13 +114,19 @@ func TestOnlyAConfirmedDeletionOfACurrentCopyIsOrdinary(t *testing.T) {
 		"during an outage": {
 			change: cover(func(c *Coverage) { c.GoneSince = c.GoneSince.Add(time.Minute) }), settled: true,
 		},
-		"silent leader":  {change: cover(func(c *Coverage) { c.WithinLimitsUntil = time.Time{} }), ordinary: true},
-		"no round":       {change: func(e *estate) { e.rounds = nil }, ordinary: true},
-		"before a round": {change: cover(func(c *Coverage) { c.GoneSince = time.Time{} }), ordinary: true},
-		"one broker":     {change: func(e *estate) { e.in.Confirmed = false }},
-		"no cluster ID":  {change: func(e *estate) { e.in.ClusterID = "" }},
-		"a rebuilt source": {change: func(e *estate) {
-			e.apply(metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.source.cluster.id", new("B")))
+		"silent leader":    {change: cover(func(c *Coverage) { c.WithinLimitsUntil = time.Time{} }), ordinary: true},
+		"no round":         {change: func(e *estate) { e.rounds = nil }, ordinary: true},
+		"before a round":   {change: cover(func(c *Coverage) { c.GoneSince = time.Time{} }), ordinary: true},
+		"one broker":       {change: func(e *estate) { e.in.Confirmed = false }},
+		"no cluster ID":    {change: func(e *estate) { e.in.ClusterID = "" }},
+		"a rebuilt source": {change: (*estate).replaceSource},
+		"started on a rebuilt source": {ordinary: true, settled: true, change: func(e *estate) {
+			e.replaceSource()
+			e.startAgain("t0")
+		}},
+		"started before that": {change: func(e *estate) {
+			e.startAgain("t0")
+			e.replaceSource()
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -79,10 +79,10 @@ func (l Local) isEphemeral(t *metadata.Topic) bool {
 	return t.Desired == messages.DesiredActive && l.ephemeral.Match(t.Name) && l.isFromPresentSource(t)
 }
 
-// isFromPresentSource reports whether the absence of t on the source proves a deletion. It does not for a topic from
-// before the mirror's source was replaced, which the new source never had, or for one that a promotion has moved.
+// isFromPresentSource reports whether the absence of t on the source proves a deletion. It does not for a topic that
+// was last started before the mirror's source was replaced, or for one that a promotion has moved.
 func (l Local) isFromPresentSource(t *metadata.Topic) bool {
-	return t.CreatedAt >= l.Image.Mirror(l.Mirror).State.SourceSince &&
+	return t.MirroredSince() >= l.Image.Mirror(l.Mirror).State.SourceSince &&
 		l.Image.Target(l.Mirror).Topic(t).Stage != messages.TargetPromoted
 }
 

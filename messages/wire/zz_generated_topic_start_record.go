@@ -40,6 +40,8 @@ type TopicStartRecord struct {
 	Deletion string `json:"deletion"`
 	// The groups whose offsets in the topic a rewind has deleted. Tag 3.
 	RewoundGroups []string `json:"rewoundGroups"`
+	// The metadata offset of the latest start; 0 if that created the topic. Tag 4.
+	At int64 `json:"at"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -60,6 +62,7 @@ func (m *TopicStartRecord) Default() {
 	m.Check = ""
 	m.Deletion = ""
 	m.RewoundGroups = nil
+	m.At = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -114,6 +117,10 @@ func (m *TopicStartRecord) append(dst []byte, _ int16) []byte {
 		}
 		t.end(3)
 	}
+	if m.At != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.At)
+		t.end(4)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -165,6 +172,9 @@ func (m *TopicStartRecord) read(r *reader, _ int16) {
 					m.RewoundGroups = append(m.RewoundGroups, e)
 				}
 			}
+			it.done(r)
+		case 4:
+			m.At = t.int64()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

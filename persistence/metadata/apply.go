@@ -341,7 +341,7 @@ func (b *builder) noteSource(m *Mirror, id *string) {
 		m.State.FormerSource = former
 	case former != "" && former != *id:
 		for _, t := range b.img.topics {
-			m.State.SourceSince = max(m.State.SourceSince, t.CreatedAt+1)
+			m.State.SourceSince = max(m.State.SourceSince, t.MirroredSince()+1)
 		}
 	}
 }

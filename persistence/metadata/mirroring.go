@@ -21,6 +21,8 @@ type TopicStart struct {
 	Principal   string
 	Forced      bool // the latest start may truncate records that the source does not have
 	AfterReturn bool // the latest start followed a return
+	// At is the metadata offset of the latest start, or 0 if that start created the topic.
+	At int64
 	// OffsetsPending is set from the start of an existing topic until its group offsets have been copied,
 	// and is otherwise 0. Its value is different for each start.
 	OffsetsPending int64
@@ -43,6 +45,19 @@ type TopicStart struct {
 	RewoundGroups messages.RewoundGroups
 }
 
+// Again returns s for a start of an existing topic, which is decided on the metadata of image.
+func (s TopicStart) Again(image *Image, principal string) TopicStart {
+	s.Principal = principal
+	s.At = image.Offset() + 1
+	s.OffsetsPending = image.Offset()
+	s.Deletion = messages.SourceDeletion{}
+	return s
+}
+
+// MirroredSince returns the metadata offset of the topic's creation or its latest start. The mirror's source of that
+// time had the topic.
+func (t *Topic) MirroredSince() int64 { return max(t.CreatedAt, t.Start.At) }
+
 // ByReversal reports whether a reversal made the latest start.
 func (s TopicStart) ByReversal() bool { return s.Reversal != nil && !s.Reversal.Restarted }
 
@@ -53,7 +68,7 @@ func (s TopicStart) IsZero() bool { return reflect.ValueOf(s).IsZero() }
 func TopicStartRecord(topic messages.TopicID, s TopicStart) *wire.TopicStartRecord {
 	r := &wire.TopicStartRecord{
 		TopicID: topic, Principal: s.Principal, Forced: s.Forced, AfterHandback: s.AfterReturn,
-		OffsetsPending: s.OffsetsPending, LastEpochs: s.LastEpochs, StartOffsets: s.Offsets,
+		OffsetsPending: s.OffsetsPending, LastEpochs: s.LastEpochs, StartOffsets: s.Offsets, At: s.At,
 		RewoundGroups: s.RewoundGroups,
 	}
 	if s.SourceID != nil {
@@ -77,7 +92,7 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 		return fmt.Errorf("topic start: %w", err)
 	}
 	t.Start = TopicStart{
-		Principal: r.Principal, Forced: r.Forced, AfterReturn: r.AfterHandback,
+		Principal: r.Principal, Forced: r.Forced, AfterReturn: r.AfterHandback, At: r.At,
 		OffsetsPending: r.OffsetsPending, LastEpochs: nilIfEmpty(r.LastEpochs), Offsets: nilIfEmpty(r.StartOffsets),
 		RewoundGroups: nilIfEmpty(r.RewoundGroups),
 	}
@@ -206,7 +221,7 @@ type MirrorState struct {
 	FormerSource string
 	// FirstSource is the cluster ID of the source before the first reversal, or empty if there was none.
 	FirstSource string
-	// SourceSince is a metadata offset. Topics that were created before it may be copies from another cluster than the
+	// SourceSince is a metadata offset. Topics whose MirroredSince is lower may be copies from another cluster than the
 	// source.
 	SourceSince int64
 	// SourceAutoCreates is the source's auto.create.topics.enable, which a failover must know without the source.

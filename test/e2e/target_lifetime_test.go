@@ -115,9 +115,8 @@ func TestDeletedTopicKeepsNoNewOneFromBeingProtected(t *testing.T) {
 	w.deleteOnSource(deleted)
 	w.awaitStatus("deleted on the source")
 	add(fresh)
-	w.awaitProtected()
 	testkit.Await(t, "the protection of the other topics", func() error {
-		status := w.kagami(0, "status")
+		status := w.kagami(0, "status", "--wait", testkit.Timeout.String())
 		for _, topic := range []string{kept, fresh} {
 			if !regexp.MustCompile(`(?m)^` + topic + ` .* protected$`).MatchString(status) {
 				return errors.New(status)
@@ -127,6 +126,33 @@ func TestDeletedTopicKeepsNoNewOneFromBeingProtected(t *testing.T) {
 	})
 	require.Regexp(t, `(?s)3 topics of mirror m are writable.*had deleted these topics earlier.*`+deleted,
 		w.kagami(0, "switchover", "--yes", "--quiet-period", "1s"))
+}
+
+func TestDeletionIsOrdinaryAfterAReversal(t *testing.T) {
+	t.Parallel()
+	const kept, deleted, ephemeral = "turned-kept", "turned-deleted", "turned-ci"
+	a := kafka.Start(t, kafka.Options{})
+	c := kafka.Start(t, kafka.Options{ClusterID: kafka.OtherClusterID})
+	fix := newFixtureFor(t, a, NodeOptions{})
+	for _, topic := range []string{kept, deleted, ephemeral} {
+		fix.createTopic(topic, 1, 1)
+		fix.produceToSource(topic, Records{Count: 5})
+	}
+	fix.createMirror("m")
+	fix.alterMirror("m", map[string]string{"mirror.topics.ephemeral": ephemeral})
+	toC := fix.addTarget(c, "turned-")
+	toA := toC.reversed()
+	toC.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
+	toC.kagami(0, "reverse", "--yes", "--target-config="+fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap()))
+	toA.awaitProtected()
+
+	toA.deleteOnSource(deleted)
+	toA.deleteOnSource(ephemeral)
+	toA.awaitTopic(toA.b, ephemeral, func(d kadm.TopicDetail) bool { return d.Topic == "" })
+	toA.awaitStatus("protected: deleted on the source")
+	require.Contains(t, toA.kagami(0, "switchover", "--yes", "--quiet-period", "1s"), "had deleted these topics")
+	toA.kagami(0, "reverse", "--yes")
+	toC.awaitProtected()
 }
 
 func TestDeletedTopicSetsNoFigureOfAPromotion(t *testing.T) {
