@@ -82,8 +82,8 @@ func TestConsoleShowsTheNextStepOfEachSituation(t *testing.T) {
 
 	_, err := kadm.NewClient(producer).DeleteTopic(t.Context(), "payments")
 	require.NoError(t, err)
-	b.awaitSituation("Topic deleted", "kagami failover"+here+" --topics payments --latest")
-	b.awaitText(".next", "kagami retire")
+	b.awaitSituation("Protected", "kagami failover"+here+" --topics payments --latest")
+	b.awaitText("#view", "Details (1 note)")
 	_, err = mirrors.RetireMirrorTopics(t.Context(), "m", []string{"payments"})
 	require.NoError(t, err)
 
