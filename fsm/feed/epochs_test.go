@@ -80,6 +80,7 @@ func (s *simulation) mayMove() bool {
 
 func TestTargetIsNotReadyUntilItsLostEpochsAreRaised(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s *simulation) {
+		t.Helper()
 		s.producer.raiseErr = errRejected
 		s.await("an attempt", func() bool { return s.producer.raises > 0 })
 		s.run(StalledAfter / 2)
@@ -134,6 +135,7 @@ func TestFailoverRaisesEpochsWithoutWaitingForThat(t *testing.T) {
 
 func TestEpochOfAnIDInUseIsRaisedOnlyAfterALongSilence(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s *simulation) {
+		t.Helper()
 		s.producer.id.StartedAt = s.now.Add(time.Second)
 		risk := s.awaitRisk(protection.KindTargetProducers)
 		require.Equal(t, []string{"target-producers:app"}, risk.Waivers())
@@ -173,6 +175,7 @@ func TestWhichTransactionalIDsMayBeInUse(t *testing.T) {
 
 func TestDeniedRaiseNamesTheIDAndTheRemedy(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s *simulation) {
+		t.Helper()
 		s.producer.raiseErr = targets.ErrTransactionalIDDenied
 		require.Regexp(t, "ID app .* WRITE", s.awaitRisk(protection.KindTargetProducers).Text)
 		s.await("ready, so that a waiver lets the topics move", s.mayMove)
@@ -196,6 +199,7 @@ func TestReportOfAReturnNamesTheIDsThatWereNotRaised(t *testing.T) {
 
 func TestEpochsThatCannotBeCheckedAreReported(t *testing.T) {
 	inBothModes(t, func(t *testing.T, s *simulation) {
+		t.Helper()
 		s.producer.readErr = errRejected
 		require.Contains(t, s.awaitRisk(protection.KindTargetProducers).Text, errRejected.Error())
 		s.await("ready, so that a waiver lets the topics move", s.mayMove)
