@@ -102,6 +102,6 @@ func (r refresher) storeBrokers(ctx context.Context, view *SourceView) {
 // withoutGuests returns the source's brokers apart from this cluster's guests there. A guest still responds when the
 // source is lost, so the outage would not count as one that calls for a failover.
 func withoutGuests(view *SourceView, image *metadata.Image) []fetch.Broker {
-	guests := image.Guests(view.ClusterID)
+	guests := metadata.GuestsIn(image, view.ClusterID)
 	return slices.DeleteFunc(slices.Clone(view.Brokers), func(b fetch.Broker) bool { return guests[b.ID] })
 }

@@ -180,11 +180,11 @@ func (t *Target) StartAfterReversal(local *Topic, id messages.TopicID, handover 
 	return start
 }
 
-// Guests returns the broker IDs that this cluster's guests have, or have had, in another cluster.
-func (i *Image) Guests(clusterID string) map[messages.NodeID]bool {
+// GuestsIn returns the broker IDs that this cluster's guests have, or have had, in another cluster.
+func GuestsIn(image *Image, clusterID string) map[messages.NodeID]bool {
 	guests := map[messages.NodeID]bool{}
-	for _, m := range i.Mirrors() {
-		for _, t := range i.Targets(m.Name) {
+	for _, m := range image.Mirrors() {
+		for _, t := range image.Targets(m.Name) {
 			if t.ClusterID == clusterID {
 				guests[messages.NodeID(t.Guest.BrokerID)] = true
 			}

@@ -15,6 +15,7 @@ import (
 	"kagami/internal/parallel"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 const (
@@ -61,7 +62,8 @@ func (c *checker) checkConnections(ctx context.Context) {
 	}
 	cluster := seeds[first].cluster
 	c.clusterID = cluster.ID
-	guests := c.node.Image.Guests(cluster.ID) // the mirror does not need them, and they may turn its user away
+	// The mirror does not need this cluster's own guests, and they may turn its user away.
+	guests := metadata.GuestsIn(c.node.Image, cluster.ID)
 	cluster.Brokers = slices.DeleteFunc(cluster.Brokers, func(b fetch.Broker) bool { return guests[b.ID] })
 	slices.SortFunc(cluster.Brokers, func(a, b fetch.Broker) int { return cmp.Compare(a.ID, b.ID) })
 	var addresses []string
