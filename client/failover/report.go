@@ -40,6 +40,8 @@ type Report struct {
 	// were part of transactions and were not, or not in all partitions, although Options.Latest was not set.
 	Consistent   []string `json:"consistent,omitempty"`
 	Inconsistent []string `json:"inconsistent,omitempty"`
+	// Transactional means that the mirror has seen transactions in one of the topics, whatever point was chosen.
+	Transactional bool `json:"transactional,omitempty"`
 	// WithoutJump lists the topics in which a failover has left a partition without an offset jump, so that
 	// new records can get offsets that the source has used. It is empty after a switchover.
 	WithoutJump []string `json:"withoutOffsetJump,omitempty"`
@@ -297,6 +299,11 @@ func (r *Report) addWarnings(m client.MirrorStatus) {
 
 // addNotes sets r.Notes from the statuses before and after the stop. It needs r.Denials.
 func (r *Report) addNotes(before, after client.MirrorStatus) {
+	r.Transactional = len(r.Consistent)+len(r.Inconsistent) > 0 ||
+		slices.ContainsFunc(
+			before.Details,
+			func(p client.DescribedPartition) bool { return p.Protection.Transactional },
+		)
 	if f, found := protection.Find(slices.Concat(after.Findings, before.Findings), protection.KindAutoCreate); found {
 		r.Notes = append(r.Notes, f)
 	}

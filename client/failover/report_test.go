@@ -67,6 +67,16 @@ func TestLossIsBoundedByTheStopEvenIfTheWindowWasUnknown(t *testing.T) {
 	}
 }
 
+func TestReportKnowsOfTransactionsWithoutAConsistentPoint(t *testing.T) {
+	before := client.MirrorStatus{Details: make([]client.DescribedPartition, 2)}
+	var r Report
+	r.addNotes(before, client.MirrorStatus{})
+	require.False(t, r.Transactional)
+	before.Details[1].Protection.Transactional = true
+	r.addNotes(before, client.MirrorStatus{})
+	require.True(t, r.Transactional)
+}
+
 func TestReportNamesTheTargetsEarlyGroupsOnce(t *testing.T) {
 	running := protection.Finding{Kind: protection.KindTargetMembers, Groups: []string{"b"}}
 	earlier := protection.Finding{Kind: protection.KindTargetSkipped, Groups: []string{"a"}}

@@ -313,7 +313,7 @@ func (r reportPage) remarks() (lines []string) {
 func (r reportPage) steps() []string {
 	const keepAway = "Keep clients away from the old source. Records that it accepts from now on are not copied."
 	var caution string // see docs/how-to/failover.md#consumers-that-use-librdkafka
-	if hasTransactions := len(r.Consistent)+len(r.Inconsistent) > 0; hasTransactions {
+	if r.Transactional {
 		caution = " In a topic with transactions, a librdkafka consumer that closes with a backlog can skip records."
 	}
 	if address := escape.OneLine(r.Target); address != "" {

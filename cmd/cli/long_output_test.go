@@ -118,7 +118,7 @@ func TestReportWarnsAboutLibrdkafkaOnlyWithTransactions(t *testing.T) {
 		}
 		page.Topics[0].Jumps = map[int32]messages.OffsetJump{0: {}}
 		require.NotContains(t, fmt.Sprint(page.steps()), "librdkafka")
-		page.Consistent = []string{"t"}
+		page.Transactional = true
 		require.Contains(t, fmt.Sprint(page.steps()), "a librdkafka consumer that closes with a backlog can skip")
 	}
 }
