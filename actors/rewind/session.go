@@ -321,6 +321,7 @@ func (s *session) observe(ctx context.Context) (o rewind.Observation, err error)
 			Pending: was == nil || isPending(was) || isPending(t), Unsynced: unsynced[t.Name],
 			Overtaken: slices.Contains(ahead.Topics, t.Name),
 			Appeared:  make([]int64, len(t.Partitions)),
+			Rewound:   t.Start.RewoundGroups,
 		}
 		for i := range topic.Appeared {
 			topic.Appeared[i] = appeared[messages.TopicPartition{Topic: t.Name, Partition: int32(i)}]

@@ -236,6 +236,7 @@ func (p *Planner) Finish(counts map[messages.TopicPartition]Count) messages.Rewi
 	}
 	p.checkKept(writers)
 	p.addGroups()
+	p.addForgottenGroups()
 	return p.plan
 }
 
@@ -329,6 +330,28 @@ func (p *Planner) addGroups() {
 		p.plan.Refusals = append(p.plan.Refusals, messages.RewindNote{
 			Groups: live,
 			Text:   "there are members on this cluster, which would overwrite the offsets that return; stop them first",
+		})
+	}
+}
+
+// addForgottenGroups names the groups that no longer fit into their topic's [messages.RewoundGroups].
+func (p *Planner) addForgottenGroups() {
+	var forgotten []string
+	for topic, added := range RewoundGroups(p.Point, p.now.Groups) {
+		earlier := p.now.Topics[topic].Rewound
+		stored := setOf(earlier.With(added))
+		for _, group := range slices.Concat(earlier, added) {
+			if !stored[group] {
+				forgotten = append(forgotten, group)
+			}
+		}
+	}
+	if len(forgotten) > 0 {
+		slices.Sort(forgotten)
+		p.plan.Warnings = append(p.plan.Warnings, messages.RewindNote{
+			Groups: slices.Compact(forgotten),
+			Text: "rewinds delete the offsets of more groups than this cluster can remember, so these keep theirs " +
+				"on the source and the target, and would skip work there; delete them there with kagami group delete",
 		})
 	}
 }

@@ -2,6 +2,7 @@ package rewind
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -137,6 +138,20 @@ func TestPlanSaysWhatReturns(t *testing.T) {
 		"g": {"t": {{Offset: 4}}}, "late": {"t": {{Offset: messages.NoOffset}}},
 	}, Moves(point, f.now.Groups))
 	require.Equal(t, map[string]messages.RewoundGroups{"t": {"late"}}, RewoundGroups(point, f.now.Groups))
+}
+
+func TestPlanNamesTheGroupsThatCannotBeRemembered(t *testing.T) {
+	f := newFixture(t, "t")
+	at := f.take()
+	f.commit("late", "t", 10)
+	require.Empty(t, f.plan(at, "t").Warnings)
+
+	topic := f.now.Topics["t"]
+	topic.Rewound = messages.RewoundGroups{"early", strings.Repeat("x", 64<<10-len("early"))}
+	f.now.Topics["t"] = topic
+	warnings := f.plan(at, "t").Warnings
+	require.Len(t, warnings, 1)
+	require.Equal(t, []string{"early"}, warnings[0].Groups)
 }
 
 func TestLiveGroupsAndDamagedLogsRefuseARewind(t *testing.T) {

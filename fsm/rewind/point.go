@@ -95,9 +95,10 @@ type Observation struct {
 type Topic struct {
 	Created           int64
 	Configs, Deferred map[string]string
-	Local             map[string]string // as in [messages.RestoreTopic]
-	Progress          bool              // it is a progress topic
-	Held              bool              // the window applies to it
+	Local             map[string]string      // as in [messages.RestoreTopic]
+	Progress          bool                   // it is a progress topic
+	Held              bool                   // the window applies to it
+	Rewound           messages.RewoundGroups // what earlier rewinds have stored
 	// Pending means that the topic's group offsets or configs have not been copied since mirroring of it started.
 	Pending bool
 	// Unsynced means that this coordinator has not copied its group offsets yet.
