@@ -245,21 +245,34 @@ func TestSavedRecordsCountForTheTargetThatRemovesThem(t *testing.T) {
 	}
 }
 
-func TestComparisonWithAPurgedSourceLeavesTheLossABound(t *testing.T) {
-	for logStart := range int64(2) {
+func TestComparisonWithAnIncompleteSourceLeavesTheLossABound(t *testing.T) {
+	const copied = 10
+	for name, c := range map[string]struct {
+		source           messages.Divergence
+		compacted, exact bool
+	}{
+		"complete":            {source: messages.Divergence{TargetEnd: copied, DivergedAt: copied}, exact: true},
+		"purged":              {source: messages.Divergence{TargetStart: 11, TargetEnd: 11, DivergedAt: 11}},
+		"shortened":           {source: messages.Divergence{TargetEnd: 7, DivergedAt: 7}, compacted: true},
+		"shortened and grown": {source: messages.Divergence{TargetEnd: 12, DivergedAt: 7}},
+		"compacted": {
+			source: messages.Divergence{TargetEnd: 12, DivergedAt: 7}, compacted: true, exact: true,
+		},
+	} {
 		f := newFixture(t)
 		f.createMirror("m")
 		f.startTopics("m", "a")
 		f.runAs(operator, failOverA)
 		start := f.startOfReturn("a")
-		start.Target.Adopted = []messages.AdoptedTopic{
-			{Name: "a", TargetID: start.Target.Topics[0].TargetID, Partitions: 1, CopiedEnds: []messages.CopiedEnd{{}}},
-		}
+		start.Target.Adopted = []messages.AdoptedTopic{{
+			Name: "a", TargetID: start.Target.Topics[0].TargetID, Partitions: 1, Compacted: c.compacted,
+			CopiedEnds: []messages.CopiedEnd{{Offset: copied}},
+		}}
 		f.runAs(operator, start)
 		p := messages.TargetPartition{Topic: "a", Lineage: []messages.EpochStart{{Epoch: 1}}}
-		p.TargetStart = logStart
+		p.Divergence = c.source
 		f.runAs(theFeed, messages.ChangeTarget{Mirror: "m", ID: "back", Partitions: []messages.TargetPartition{p}})
-		require.Equal(t, []string{fmt.Sprint(0, logStart == 0), "0 true"}, f.costs())
+		require.Equal(t, []string{fmt.Sprint(0, c.exact), "0 true"}, f.costs(), name)
 	}
 }
 

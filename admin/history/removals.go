@@ -97,7 +97,10 @@ func newRemovals() removals {
 
 // isAboutCost reports whether an event only serves to compute the cost of an incident.
 func isAboutCost(e Event) bool {
-	kinds := []Kind{messages.AuditCompared, changes.SavingBegun, changes.SavingEnded, changes.Spared, changes.Purged}
+	kinds := []Kind{
+		messages.AuditCompared, changes.SavingBegun, changes.SavingEnded, changes.Spared, changes.Purged,
+		changes.Shortened,
+	}
 	return e.Removed != nil || slices.Contains(kinds, e.Kind)
 }
 
@@ -157,6 +160,8 @@ func (r removals) add(f *folding, e Event) {
 		r.ledger.Compare(&f.account, e.Topic, e.From)
 	case e.Kind == changes.Purged:
 		r.ledger.Purged(&f.account, e.topicPartition(), e.change.LogStart)
+	case e.Kind == changes.Shortened:
+		r.ledger.Shortened(&f.account, e.topicPartition())
 	case e.Kind == changes.SavingBegun:
 		r.latest[topicCause{e.Topic, byAdoption}] = f
 		r.saving[e.Topic] = f

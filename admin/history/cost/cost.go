@@ -285,6 +285,7 @@ type partition struct {
 	// later has the first other truncation on each cluster. It can repeat those two.
 	later       []*Removal
 	sourceStart int64 // see [Ledger.Purged]
+	isShortened bool  // see [Ledger.Shortened]
 }
 
 // relate notes what a removal has to do with the move, if anything.

@@ -171,6 +171,13 @@ func TestLossStaysABoundIfTheSourceHasDeletedRecordsThatWereNeverCopied(t *testi
 	}
 }
 
+func TestLossStaysABoundIfTheSourceHasLostItsLastRecords(t *testing.T) {
+	s := newStory(0, 0)
+	s.Shortened(&s.next, messages.TopicPartition{Topic: "t"})
+	s.Compare(&s.next, "t", "A")
+	require.Equal(t, &Cost{}, s.move.Total())
+}
+
 func TestLossStaysABoundIfTheRollbackCouldNotBeCounted(t *testing.T) {
 	s := newStory(-1, 0)
 	s.reverse(100, 137)

@@ -45,8 +45,18 @@ func (l *Ledger) Purged(a *Account, tp messages.TopicPartition, logStart int64) 
 	}
 }
 
-// isCountable is false if a rollback was not counted, or the former source has deleted records that were never copied.
+// Shortened notes that the former source has lost the end of a partition's log. It must precede [Ledger.Compare].
+func (l *Ledger) Shortened(a *Account, tp messages.TopicPartition) {
+	if m := l.moveFor(a, tp.Topic); m != nil && m.verdict == Open {
+		m.partition(tp.Partition).isShortened = true
+	}
+}
+
+// isCountable is false if a rollback was not counted, or the former source may lack records that were never copied.
 func (p *partition) isCountable() bool {
+	if p.isShortened {
+		return false
+	}
 	if p.stop == nil {
 		return p.sourceStart == 0 && (p.rollback == nil || !p.rollback.AtLeast)
 	}

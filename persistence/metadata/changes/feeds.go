@@ -20,6 +20,8 @@ const (
 	Spared messages.AuditKind = "not-truncated"
 	// Purged means that a former source had deleted records beyond the end of the copy before it was compared.
 	Purged messages.AuditKind = "purged-before-comparison"
+	// Shortened means that a former source had lost records that the copy has, and so perhaps later ones too.
+	Shortened messages.AuditKind = "shortened-before-comparison"
 )
 
 // ofFeed returns what the feed of a standing target or a return has found out. Either state may be nil.
@@ -64,7 +66,7 @@ func isReplaced(target *metadata.Target, name string) bool {
 func ofAdoption(before, now *metadata.Target, t messages.AdoptedTopic) (out []change) {
 	isFormerSource := len(t.CopiedEnds) > 0
 	if isFormerSource && !isCompared(before, t) && isCompared(now, t) {
-		out = append(ofPurged(now, t), change{Kind: messages.AuditCompared, Topic: t.Name, From: now.ClusterID})
+		out = append(ofUncountable(now, t), change{Kind: messages.AuditCompared, Topic: t.Name, From: now.ClusterID})
 	}
 	wasSaving := maySave(before, t.Name)
 	isSaving := maySave(now, t.Name)
@@ -90,11 +92,15 @@ func maySave(target *metadata.Target, name string) bool {
 	return adopted != nil && isFed && !isCompared(target, *adopted)
 }
 
-func ofPurged(target *metadata.Target, t messages.AdoptedTopic) (out []change) {
+func ofUncountable(target *metadata.Target, t messages.AdoptedTopic) (out []change) {
 	for n, copied := range t.CopiedEnds {
 		p := target.Partition(messages.TopicPartition{Topic: t.Name, Partition: int32(n)})
 		if p.TargetStart > copied.Offset {
 			out = append(out, change{Kind: Purged, Topic: t.Name, Partition: &p.Partition, LogStart: p.TargetStart})
+		}
+		// Compaction also removes the last batches that both logs had.
+		if p.TargetEnd < copied.Offset || (p.DivergedAt < copied.Offset && !t.Compacted) {
+			out = append(out, change{Kind: Shortened, Topic: t.Name, Partition: &p.Partition})
 		}
 	}
 	return out
