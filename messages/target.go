@@ -307,8 +307,6 @@ const (
 	// TargetPlanUndo only checks that. The report has nothing but the refusals.
 	TargetUndo     TargetAction = "undo"
 	TargetPlanUndo TargetAction = "plan-undo"
-	// TargetThrottle changes the throttle.
-	TargetThrottle TargetAction = "throttle"
 	// TargetReclaim makes topics that have moved writable on this cluster, without what the target has accepted since.
 	TargetReclaim TargetAction = "reclaim"
 	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
@@ -318,21 +316,51 @@ const (
 	TargetPlanSwitchover TargetAction = "plan-switchover"
 )
 
-// TargetRequest is an operator's request. Config contains secrets and must not be logged.
+// TargetOptions has an operator's choices for the fields of a [Target] with the same names. A zero field leaves a
+// running target as it is, and gives a new one the default.
+type TargetOptions struct {
+	ThrottleBytes     *int64 `json:"throttleBytes,omitempty"` // per second; 0, the default, means unlimited
+	ReplicationFactor int16  `json:"replicationFactor,omitempty"`
+	// Dedicated defaults to false. A reversal uses the choice that its target had when it was last fed.
+	Dedicated *bool `json:"dedicated,omitempty"`
+}
+
+// ApplyTo returns t with the options.
+func (o TargetOptions) ApplyTo(t Target) Target {
+	t.ThrottleBytes = *cmp.Or(o.ThrottleBytes, &t.ThrottleBytes)
+	t.ReplicationFactor = cmp.Or(o.ReplicationFactor, t.ReplicationFactor)
+	t.FixedReplication = t.FixedReplication || o.ReplicationFactor > 0
+	t.Dedicated = *cmp.Or(o.Dedicated, &t.Dedicated)
+	return t
+}
+
+// Beyond returns those of the options that would change t.
+func (o TargetOptions) Beyond(t Target) TargetOptions {
+	next := o.ApplyTo(t)
+	if next.ThrottleBytes == t.ThrottleBytes {
+		o.ThrottleBytes = nil
+	}
+	if t.FixedReplication && next.ReplicationFactor == t.ReplicationFactor {
+		o.ReplicationFactor = 0
+	}
+	if next.Dedicated == t.Dedicated {
+		o.Dedicated = nil
+	}
+	return o
+}
+
+// TargetRequest is an operator's request. A field that its operation would ignore is refused, unless it is consent.
+// Config contains secrets and must not be logged.
 type TargetRequest struct {
 	Action TargetAction `json:"action"`
 	Mirror string       `json:"mirror"`
-	// Return makes a status, a throttle or a removal apply to the mirror's return instead of its standing target.
+	// Return makes a status or a removal apply to the mirror's return instead of its standing target.
 	Return bool `json:"return,omitempty"`
 
 	// Config holds the settings for reaching the target and for the guest's listener, which docs/reference/target.md
-	// lists. This field and the next four apply to plan and add.
-	Config            map[string]string `json:"config,omitempty"`
-	ThrottleBytes     int64             `json:"throttleBytes,omitempty"`     // per second; 0 means unlimited
-	ReplicationFactor int16             `json:"replicationFactor,omitempty"` // 0 chooses or keeps one
-	// Dedicated sets [Target].Dedicated. If it is nil, a new target is shared, and an existing one stays as it is.
-	// A reversal uses the choice that its target had when it was last fed.
-	Dedicated   *bool    `json:"dedicated,omitempty"`
+	// lists. This field and the next two apply to plan and add.
+	Config map[string]string `json:"config,omitempty"`
+	TargetOptions
 	AcceptRisks []string `json:"acceptedRisks,omitempty"` // the kinds of [PlanRisk] despite which to start
 
 	// Adopt names the target's topics that an addition may lock and truncate. They come from a plan that the operator
@@ -374,8 +402,8 @@ type TargetReport struct {
 	Ready bool `json:"ready,omitempty"`
 	// Switchover is set in the response to TargetPlanSwitchover.
 	Switchover SwitchoverPlan `json:"switchover,omitzero"`
-	// NewSettings is set if a plan or an addition has other settings than the target that the mirror has already. An
-	// addition without refusals has then replaced them.
+	// NewSettings is set if a plan or an addition has other settings or options than the target that the mirror has
+	// already. An addition without refusals has then replaced them.
 	NewSettings bool `json:"newSettings,omitempty"`
 	// NewConnection means that those settings include the ones in [TargetRequest].Config.
 	NewConnection bool `json:"newConnection,omitempty"`
@@ -472,12 +500,9 @@ type ChangeTarget struct {
 	Topics        []TargetTopic
 	SkippedGroups []string          `json:",omitempty"` // added to the stored groups
 	Notes         []string          `json:",omitempty"` // added to the stored notes
-	ThrottleBytes *int64            `json:",omitempty"`
-	Dedicated     *bool             `json:",omitempty"`
 	Connection    *TargetConnection `json:",omitempty"`
 	Return        *ReturnChange     `json:",omitempty"`
-	// ReplicationFactor, unless it is 0, sets that of the [Target] and its FixedReplication.
-	ReplicationFactor int16 `json:",omitempty"`
+	TargetOptions
 
 	// Adopted and Replaced are added to those of the [Target], in place of any with the same names. Adopted needs
 	// Topics.

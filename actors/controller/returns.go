@@ -57,7 +57,7 @@ const endReturnAdvice = "first finish that with kagami switchover, or abort it w
 // CheckNoTarget returns an error if a mirror has a standing target that has not ended.
 func CheckNoTarget(image *metadata.Image, mirror string) error {
 	if t := image.Target(mirror); t.Runs() {
-		return fmt.Errorf("%w: mirror %s has the target %s; see kagami target remove",
+		return fmt.Errorf("%w: mirror %s still has the target %s; kagami target remove ends it, and waits for that",
 			messages.ErrInvalidRequest, mirror, t.Address)
 	}
 	return nil

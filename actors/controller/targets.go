@@ -84,7 +84,7 @@ func (p *targetPlanner) changeTarget(c messages.ChangeTarget) error {
 	}
 	changesState := c.Phase != "" || c.Topics != nil || c.CaughtUp
 	changesState = changesState || len(c.Replaced) > 0
-	changesSettings := c.ThrottleBytes != nil || c.Dedicated != nil || c.Connection != nil || c.ReplicationFactor > 0
+	changesSettings := c.Connection != nil || c.TargetOptions != messages.TargetOptions{}
 	if !changesState && !changesSettings && c.Return == nil {
 		return nil
 	}
@@ -152,19 +152,9 @@ func changedTarget(t messages.Target, c messages.ChangeTarget) messages.Target {
 		t.Replaced = maps.Collect(maps.All(t.Replaced))
 		maps.Copy(t.Replaced, c.Replaced)
 	}
-	if c.ThrottleBytes != nil {
-		t.ThrottleBytes = *c.ThrottleBytes
-	}
-	if c.ReplicationFactor > 0 {
-		t.ReplicationFactor = c.ReplicationFactor
-		t.FixedReplication = true
-	}
-	if c.Dedicated != nil {
-		t.Dedicated = *c.Dedicated
-	}
 	if c.Connection != nil {
 		t.Address = c.Connection.Address
 		t.Controllers = c.Connection.Controllers
 	}
-	return t
+	return c.ApplyTo(t)
 }

@@ -53,12 +53,8 @@ func (s *Service) newPlanner(
 		return nil, err
 	}
 
-	p.report = messages.TargetReport{Node: messages.NoNode, Target: messages.Target{
-		Mirror:        req.Mirror,
-		Address:       p.Cluster.Address,
-		ThrottleBytes: req.ThrottleBytes,
-		Dedicated:     req.Dedicated != nil && *req.Dedicated,
-	}}
+	p.report.Node = messages.NoNode
+	p.report.Target = req.ApplyTo(messages.Target{Mirror: req.Mirror, Address: p.Cluster.Address})
 	return p, nil
 }
 
@@ -191,8 +187,6 @@ func (p *planner) check(ctx context.Context) {
 	}
 	p.PlanGuest(ctx)
 	view, _ := p.View.Snapshot()
-	p.report.ReplicationFactor = p.req.ReplicationFactor
-	p.report.FixedReplication = p.req.ReplicationFactor > 0
 	p.report.ReplicationFactor = feed.ReplicationFactor(p.report.Target, view, p.Policy.DefaultReplicas())
 	if p.returning != nil {
 		p.checkReturn(ctx, topics)
@@ -383,21 +377,24 @@ func (s *Service) localHostCount(_ context.Context, id string) (int, error) {
 	return view.CountHosts(), nil
 }
 
-// newReplicationFactor returns the replication factor that a request gives to a target that is being fed, or 0 if it
-// changes nothing.
-func (s *Service) newReplicationFactor(ctx context.Context, t *metadata.Target, requested int16) (int16, error) {
-	if requested == 0 || (t.FixedReplication && requested == t.ReplicationFactor) {
-		return 0, nil
+// newOptions returns those of the options that change a target that is being fed.
+func (s *Service) newOptions(
+	ctx context.Context, t *metadata.Target, o messages.TargetOptions,
+) (messages.TargetOptions, error) {
+	o = o.Beyond(t.Target)
+	if o.ReplicationFactor == 0 {
+		return o, nil
 	}
 	hosts, err := guest.CallNode(ctx, s.node, hostCountCall, s.node.Store.Image().Controller(), t.ID)
 	if err != nil {
-		return 0, fmt.Errorf("count the target's brokers: %w", err)
+		return o, fmt.Errorf("count the target's brokers: %w", err)
 	}
-	if int(requested) > hosts {
-		return 0, fmt.Errorf("%w: the replication factor is %d, but the target has only %s; choose a lower one, "+
-			"or add brokers first", messages.ErrInvalidRequest, requested, plural.Count(hosts, "registered broker"))
+	if int(o.ReplicationFactor) > hosts {
+		return o, fmt.Errorf("%w: the replication factor is %d, but the target has only %s; choose a lower one, "+
+			"or add brokers first", messages.ErrInvalidRequest, o.ReplicationFactor,
+			plural.Count(hosts, "registered broker"))
 	}
-	return requested, nil
+	return o, nil
 }
 
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
@@ -408,16 +405,13 @@ func (s *Service) replaceSettings(
 	if err := checkReplaceable(t, s.node.Store.Image().TopicsOfMirror(t.Mirror), req.Replace); err != nil {
 		return none, err
 	}
-	factor, err := s.newReplicationFactor(ctx, t, req.ReplicationFactor)
+	options, err := s.newOptions(ctx, t, req.TargetOptions)
 	if err != nil {
 		return none, err
 	}
-	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, ReplicationFactor: factor}
+	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, TargetOptions: options}
 	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
 		change.Return = &messages.ReturnChange{Decisions: req.Decisions}
-	}
-	if t.Return == nil && req.Dedicated != nil && *req.Dedicated != t.Dedicated {
-		change.Dedicated = req.Dedicated
 	}
 
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
@@ -449,7 +443,7 @@ func (s *Service) replaceSettings(
 		}
 	}
 
-	isNew := change.Dedicated != nil || change.Connection != nil || change.Return != nil || factor > 0
+	isNew := options != messages.TargetOptions{} || change.Connection != nil || change.Return != nil
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
@@ -458,6 +452,7 @@ func (s *Service) replaceSettings(
 	}
 
 	report := s.reportOf(ctx, t.Target)
+	report.Replaced = nil // see replaceBlocked
 	report.NewSettings = isNew
 	report.NewConnection = change.Connection != nil
 	report.Verdict = verdict

@@ -158,7 +158,7 @@ func (s *Service) replaceBlocked(
 	if err := checkReplaceable(t, image.TopicsOfMirror(t.Mirror), req.Replace); err != nil {
 		return none, err
 	}
-	factor, err := s.newReplicationFactor(ctx, t, req.ReplicationFactor)
+	options, err := s.newOptions(ctx, t, req.TargetOptions)
 	if err != nil {
 		return none, err
 	}
@@ -182,10 +182,10 @@ func (s *Service) replaceBlocked(
 			return none, err
 		}
 		change := messages.ChangeTarget{
-			Mirror:            t.Mirror,
-			ID:                t.ID,
-			Replaced:          p.report.Replaced,
-			ReplicationFactor: factor,
+			Mirror:        t.Mirror,
+			ID:            t.ID,
+			Replaced:      p.report.Replaced,
+			TargetOptions: options,
 		}
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
 			return none, err
@@ -194,6 +194,7 @@ func (s *Service) replaceBlocked(
 
 	report := s.report(ctx, t.Mirror)
 	report.Replaced = p.report.Replaced
+	report.NewSettings = options != messages.TargetOptions{}
 	report.Verdict = p.report.Verdict
 	report.Notes = p.report.Notes
 	return report, nil

@@ -41,11 +41,6 @@ type reversal struct {
 	survey   *plan.Survey
 }
 
-// hasSwapped reports whether a mirror has exchanged its source, and no topic has moved to its present target since.
-func hasSwapped(all cycle.Positions) bool {
-	return len(all.Where(func(p cycle.Position) bool { return p.Has(cycle.Reversed) && !p.Has(cycle.SomeMoved) })) > 0
-}
-
 // isReversedSource reports whether the settings of a request lead to a cluster that a reversal has made the source.
 // This happens when a mirrors file still declares that cluster as the target.
 func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
@@ -53,9 +48,10 @@ func isReversedSource(image *metadata.Image, req messages.TargetRequest) bool {
 	return metadata.WasReversed(image.TopicsOfMirror(req.Mirror)) && image.Mirror(req.Mirror).SharesSourceWith(named)
 }
 
-// reverse plans a reversal, and stores it if the request and the plan allow that.
+// reverse plans a reversal, and stores it if the request and the plan allow that. isDone means that the mirror has its
+// new source, and lacks only the target.
 func (s *Service) reverse(
-	ctx context.Context, who messages.Requester, req messages.TargetRequest,
+	ctx context.Context, who messages.Requester, req messages.TargetRequest, isDone bool,
 ) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
 	m := image.Mirror(req.Mirror)
@@ -65,7 +61,6 @@ func (s *Service) reverse(
 		return none, err
 	}
 
-	isDone := hasSwapped(locate.Mirror(image, req.Mirror, nil)) && !former.Feeds()
 	kept, err := s.settingsOfFollower(m, stored, isDone)
 	if err != nil {
 		return none, err
@@ -97,7 +92,7 @@ func (s *Service) reverse(
 			if err := s.finishPromotion(ctx, who, former, promoted); err != nil {
 				return none, err
 			}
-			return s.reverse(ctx, who, req)
+			return s.reverse(ctx, who, req, false)
 		}
 	}
 
@@ -147,8 +142,6 @@ func (s *Service) finishReversal(
 		err = fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	case t.Feeds():
 		report = s.report(ctx, req.Mirror)
-	case req.Reverse.NoTarget:
-		report.Mirror = req.Mirror
 	case len(req.Config) == 0:
 		err = fmt.Errorf("%w: mirror %s has been reversed without a target; name one with --target or --target-config",
 			messages.ErrInvalidRequest, req.Mirror)

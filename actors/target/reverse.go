@@ -1,7 +1,7 @@
 package target
 
 // kagami reverse makes the cluster that last gave up the topics follow the one that takes their writes. This file
-// chooses the operation that does so.
+// carries out the operation that [cycle.ChooseReversal] has chosen.
 
 import (
 	"cmp"
@@ -33,13 +33,15 @@ func excludedBy(m *metadata.Mirror) func(*metadata.Topic) bool {
 
 // selectForReversal returns the positions of a mirror's topics, and of those that a request selects. Patterns can also
 // select retired topics, and topics of no mirror.
-func selectForReversal(image *metadata.Image, mirror string, topics []string) (all, selected cycle.Positions, _ error) {
+func selectForReversal(
+	image *metadata.Image, mirror string, topics []string, observed cycle.Facts,
+) (all, selected cycle.Positions, _ error) {
 	patterns, err := messages.CompilePatterns(topics)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	all = locate.Mirror(image, mirror, nil)
+	all = locate.Mirror(image, mirror, func(string) cycle.Facts { return observed })
 	selected = cycle.Positions{}
 	for _, t := range image.Topics() {
 		p, isKnown := all[t.Name]
@@ -48,55 +50,36 @@ func selectForReversal(image *metadata.Image, mirror string, topics []string) (a
 		case isKnown && (isDefault || patterns.Match(t.Name)):
 			selected[t.Name] = p
 		case t.Mirror == "" && patterns.Match(t.Name) && !messages.IsInternalTopic(t.Name):
-			selected[t.Name] = locate.Topic(image, mirror, t, 0)
+			selected[t.Name] = locate.Topic(image, mirror, t, observed)
 		}
 	}
 	return all, selected, nil
 }
 
-// chooseReversal handles a request with Reverse.
-func (s *Service) chooseReversal(
-	ctx context.Context, who messages.Requester, req messages.TargetRequest,
-) (report messages.TargetReport, _ error) {
+// chooseReversal returns what a request with Reverse stands for.
+func (s *Service) chooseReversal(ctx context.Context, req messages.TargetRequest) (c choice, _ error) {
 	s.notePromotions(ctx, req.Mirror)
-	image := s.node.Store.Image()
-	m := image.Mirror(req.Mirror)
-	standing := image.Target(req.Mirror)
+	c.image = s.node.Store.Image()
+	m := c.image.Mirror(req.Mirror)
 	if m == nil {
-		return report, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
+		return c, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	}
 
-	all, selected, err := selectForReversal(image, m.Name, req.Reverse.Topics)
+	observed := cycle.KagamiSource.If(namesSource(m, req.Config) && s.isSourceKagami(ctx, m))
+	all, selected, err := selectForReversal(c.image, m.Name, req.Reverse.Topics, observed)
 	if err != nil {
-		return report, err
+		return c, err
 	}
 
-	kind, names, err := cycle.ChooseReversal(all, selected, len(req.Reverse.Topics) > 0)
-	if err != nil {
-		return report, err
+	options := *req.Reverse
+	options.Rehearse = options.Rehearse && req.Action == messages.TargetPlan
+	op, names, err := cycle.ChooseReversal(all, selected, options)
+	if op == cycle.AdjustTarget && len(req.Config) > 0 && namesSource(m, req.Config) {
+		op = cycle.KeepFollowing // the settings are meant for the reversal after a move
 	}
-
-	var topics []*metadata.Topic
-	for _, name := range names {
-		topics = append(topics, image.Topic(name))
-	}
-	rehearses := req.Reverse.Rehearse && req.Action == messages.TargetPlan
-	switch {
-	case kind != messages.ReversalNone || !topics[0].IsMirrored():
-	case req.Reverse.NoTarget && !rehearses: // this cluster follows already
-	case standing.Feeds() && rehearses, !standing.Feeds() && hasSwapped(all):
-		kind = messages.ReversalSwap
-	case rehearses:
-		kind = messages.ReversalReturn
-	}
-	return s.reverseAs(ctx, who, req, choice{kind: kind, topics: topics, image: image})
-}
-
-// choice is the operation that a request stands for in an image.
-type choice struct {
-	kind   messages.ReversalKind
-	topics []*metadata.Topic // at least one
-	image  *metadata.Image
+	c.operation = op
+	c.topics = topicsNamed(c.image, names)
+	return c, err
 }
 
 func (s *Service) reverseAs(
@@ -105,58 +88,52 @@ func (s *Service) reverseAs(
 	m := c.image.Mirror(req.Mirror)
 	standing := c.image.Target(req.Mirror)
 	back := c.image.Return(req.Mirror)
-	kind := c.kind
-	topics := c.topics
 	summary := messages.ReversalReport{
-		Kind:   kind,
+		Kind:   messages.ReversalNone,
 		Source: m.Configs[config.BootstrapServers],
-		Topics: guest.Names(topics),
+		Topics: guest.Names(c.topics),
+		Done:   true,
 	}
 
 	report = messages.TargetReport{Target: messages.Target{Mirror: req.Mirror}, Node: messages.NoNode}
-	switch {
-	case kind == messages.ReversalSwap:
-		if report, err = s.reverse(ctx, who, req); err == nil {
-			report.Reversal.Kind = kind
+	switch c.operation {
+	case cycle.Swap, cycle.SwapWithoutTarget, cycle.FeedFormerSource:
+		if report, err = s.reverse(ctx, who, req, c.operation == cycle.FeedFormerSource); err == nil {
+			report.Reversal.Kind = messages.ReversalSwap
 			report.Reversal.Topics = summary.Topics
 			report.Reversal.Follower = report.Address
 		}
 		return report, err
-	case kind == messages.ReversalReturn && namesSource(m, req.Config) && s.isSourceKagami(ctx, m):
+	case cycle.ExplainFailback:
 		summary = messages.ReversalReport{
 			Kind:     messages.ReversalFailback,
 			Follower: summary.Source,
 			Topics:   summary.Topics,
 		}
-	case kind == messages.ReversalReturn && req.Reverse.NoTarget:
-		err = fmt.Errorf("%w: --no-target applies only to topics that have moved to a target",
-			messages.ErrInvalidRequest)
-	case kind == messages.ReversalReturn:
-		return s.startReturn(ctx, who, req, topics)
-	case kind == messages.ReversalMirror:
-		report.Refusals, report.Notes = judgeReturned(m, back, topics)
+	case cycle.StartReturn:
+		return s.startReturn(ctx, who, req, c.topics)
+	case cycle.MirrorAgain:
+		report.Refusals, report.Notes = judgeReturned(m, back, c.topics)
+		summary.Kind = messages.ReversalMirror
 		summary.Source = back.Address
 		summary.Done = mayProceed(req, report.Verdict)
 		if summary.Done {
-			err = s.mirrorReturned(ctx, who, back, topics)
+			err = s.mirrorReturned(ctx, who, back, c.topics)
 		}
-	case !topics[0].IsMirrored() && !back.Feeds():
-		err = controller.CheckNoReturn(c.image, m.Name)
-	case !topics[0].IsMirrored():
+	case cycle.AdjustReturn:
+		if !back.Feeds() {
+			return report, controller.CheckNoReturn(c.image, m.Name)
+		}
 		report, err = s.applyOptions(ctx, who, back, req)
 		summary.Source = ""
 		summary.Follower = report.Address
-	case standing.Feeds():
-		if namesSource(m, req.Config) { // they are meant for a return that has ended
-			req.Config = nil
-		}
+	case cycle.AdjustTarget:
 		report, err = s.applyOptions(ctx, who, standing, req)
 	}
 
 	if summary.Source != "" && standing.Feeds() {
 		summary.Follower = standing.Address
 	}
-	summary.Done = summary.Done || kind == messages.ReversalNone
 	report.Reversal = &summary
 	return report, err
 }
@@ -165,10 +142,15 @@ func (s *Service) reverseAs(
 func (s *Service) applyOptions(
 	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
 ) (messages.TargetReport, error) {
-	if hasOnlyAddress(req.Config) && req.Config[config.BootstrapServers] == t.Address {
+	if namesOnly(req.Config, t) {
 		req.Config = nil
 	}
 	return s.replaceSettings(ctx, who, t, req)
+}
+
+// namesOnly reports whether settings have nothing but the address of t.
+func namesOnly(settings map[string]string, t *metadata.Target) bool {
+	return hasOnlyAddress(settings) && settings[config.BootstrapServers] == t.Address
 }
 
 // isSourceKagami is false if that is unknown. The plan of a return then refuses a cluster that is not Apache Kafka.

@@ -14,7 +14,6 @@ import (
 	"kagami/fsm/cut"
 	"kagami/fsm/feed"
 	"kagami/fsm/protection"
-	"kagami/internal/config"
 	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
@@ -227,37 +226,30 @@ func (s *Service) Handle(
 	ctx context.Context, who messages.Requester, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	t := image.Target(req.Mirror)
-	plans := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd
-	switchesOver := req.Action == messages.TargetSwitchover || req.Action == messages.TargetPlanSwitchover
-	isReturn := !plans && (req.Return || switchesOver)
-	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
-		t = image.Return(req.Mirror)
+	switch err := checkDecisions(req.Decisions); {
+	case err != nil:
+		return none, err
+	case image.Mirror(req.Mirror) == nil:
+		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
+	case *cmp.Or(req.ThrottleBytes, new(int64)) < 0 || req.ReplicationFactor < 0:
+		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative",
+			messages.ErrInvalidRequest)
+	case req.Action == messages.TargetPlan, req.Action == messages.TargetAdd:
+		return s.planOrAdd(ctx, who, req)
 	}
 
-	if err := checkDecisions(req.Decisions); err != nil {
+	if err := checkAction(req); err != nil {
 		return none, err
 	}
 
+	t := image.Target(req.Mirror)
+	isReturn := req.Return || req.Action == messages.TargetSwitchover || req.Action == messages.TargetPlanSwitchover
+	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
+		t = image.Return(req.Mirror)
+	}
 	switch {
-	case image.Mirror(req.Mirror) == nil:
-		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
-	case req.ThrottleBytes < 0 || req.ReplicationFactor < 0:
-		return none, fmt.Errorf("%w: the throttle and the replication factor must not be negative",
-			messages.ErrInvalidRequest)
-	case plans && len(findBlocked(image, req)) > 0:
-		return s.replaceBlocked(ctx, who, t, req)
 	case req.Action == messages.TargetUndo, req.Action == messages.TargetPlanUndo:
 		return s.undo(ctx, who, req)
-	case plans && req.Reverse != nil:
-		return s.chooseReversal(ctx, who, req)
-	case plans && isReversedSource(image, req):
-		done := &messages.ReversalReport{Source: req.Config[config.BootstrapServers], Done: true}
-		return messages.TargetReport{Reversal: done}, nil
-	case plans && t.Feeds():
-		return s.replaceSettings(ctx, who, t, req)
-	case plans:
-		return s.add(ctx, who, req)
 	case t == nil && isReturn:
 		return none, fmt.Errorf("%w: mirror %s has no return", messages.ErrResourceNotFound, req.Mirror)
 	case t == nil:
@@ -289,17 +281,13 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 			messages.ErrInvalidRequest)
 	case req.Action == messages.TargetSwitchover:
 		change.Return = &messages.ReturnChange{SwitchOver: true, Decisions: req.Decisions}
-	case req.Action == messages.TargetThrottle:
-		change.ThrottleBytes = &req.ThrottleBytes
 	case remove && req.Force && !t.Phase.Ended():
 		change.Phase = messages.TargetRemoved
 		change.Abandon = true
 	case remove && t.Feeds():
 		change.Phase = messages.TargetRemoving
-	case remove, req.Action == messages.TargetStatus:
-		return nil, nil //nolint:nilnil // nothing has to change
 	default:
-		return nil, fmt.Errorf("%w: unknown target action %q", messages.ErrInvalidRequest, req.Action)
+		return nil, nil //nolint:nilnil // nothing has to change
 	}
 	return change, nil
 }

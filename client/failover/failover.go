@@ -42,7 +42,8 @@ const (
 	countPatience = 3 * time.Second
 )
 
-// Options configures [Failover] and [Switchover].
+// Options configures [Failover] and [Switchover]. A function refuses the fields that it would ignore, except for
+// AcceptDataLoss, with an error that wraps [messages.ErrInvalidRequest].
 type Options struct {
 	Mirror string   // may be empty if the cluster has exactly one mirror
 	Topics []string // names or patterns that select the mirror's topics, such as ".*"; required
@@ -189,9 +190,6 @@ func Failover(ctx context.Context, dst *client.Client, o Options) (*Report, erro
 	if op.unchanged != nil {
 		return op.unchanged, nil
 	}
-	if err := op.checkUsableCopy(m); err != nil {
-		return nil, err
-	}
 	op.announceRemaining(m)
 	rewind, err := op.planRewind(ctx, m)
 	if err != nil {
@@ -250,9 +248,6 @@ func (op *operation) isRepeated(m client.MirrorStatus) bool {
 func (op *operation) confirmAndStop(
 	ctx context.Context, m client.MirrorStatus, rewind *messages.RewindPlan,
 ) (client.TopicResults, error) {
-	if err := op.checkToKagami(m); err != nil {
-		return nil, err
-	}
 	if !op.isRepeated(m) {
 		if err := op.Confirm(Plan{Status: m, Topics: mirroredTopics(m), Rewind: rewind}); err != nil {
 			return nil, err
@@ -280,12 +275,6 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 	if op.unchanged != nil {
 		op.unchanged.DryRun = true
 		return op.unchanged, m, nil
-	}
-	if err := op.checkUsableCopy(m); err != nil {
-		return nil, m, err
-	}
-	if err := op.checkToKagami(m); err != nil {
-		return nil, m, err
 	}
 	rewind, err := op.planRewind(ctx, m)
 	if err != nil {
@@ -331,8 +320,16 @@ func Preview(ctx context.Context, dst *client.Client, o Options) (*Report, clien
 }
 
 // beginFailover is like begin. It waits briefly until the cost of the rollback is known, which it is not for a moment
-// after a restart, and fails if the selection would split a set.
+// after a restart, and fails if the cycle refuses the failover or if the selection would split a set.
 func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operation, client.MirrorStatus, error) {
+	kind := cycle.FailOver
+	if o.At != nil {
+		kind = cycle.RewindTopics
+	}
+	if err := kind.Check(o.given(), nil); err != nil {
+		return nil, client.MirrorStatus{}, err
+	}
+	o.AcceptDataLoss = o.AcceptDataLoss && (o.ToKagami || o.At != nil) // otherwise nothing needs it
 	op, m, err := begin(ctx, dst, o)
 	if err != nil {
 		return op, m, err
@@ -347,7 +344,10 @@ func beginFailover(ctx context.Context, dst *client.Client, o Options) (*operati
 		return op, op.selected, nil
 	}
 	m, err = op.checkDestination(o.ToKagami)
-	if err != nil || o.Latest || op.unchanged != nil {
+	if err != nil || op.unchanged != nil {
+		return op, m, err
+	}
+	if err := op.askTable(m, kind.Command); err != nil || o.Latest {
 		return op, m, err
 	}
 	for slices.Contains(slices.Collect(maps.Values(m.RollsBack())), -1) &&

@@ -21,6 +21,7 @@ import (
 
 	"kagami/client"
 	"kagami/internal/config"
+	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/messages/wire"
@@ -270,6 +271,10 @@ func (s *switchover) startReverse(
 		if name, err = discardUnusable(ctx, src, name); err != nil {
 			return "", err
 		}
+	}
+	if name != "" && len(settings) > 0 {
+		s.logf("Note: the source's mirror %s keeps its settings. Those of --reverse-config are only for a new one.",
+			escape.OneLine(name))
 	}
 	if name == "" {
 		var nodes []string

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,8 @@ import (
 
 // Retire makes the topics that match o.Topics no longer count against the mirror's protection, and
 // returns their names. It affects only topics that are stopped, deleted on the source or not mirrored,
-// and fails with [ErrNoTopics] if there is none. Of the options, it uses Mirror, Topics and Confirm.
+// and fails with [ErrNoTopics] if there is none. It returns no names if all are retired already. Of the options, it
+// uses Mirror, Topics and Confirm.
 func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error) {
 	m, err := readSelected(ctx, dst, o)
 	if err != nil {
@@ -40,6 +42,10 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 		return nil, newError(ErrNoTopics, nil, "no topic of mirror %s that matches %q is stopped, deleted on the "+
 			"source or left out, so nothing was changed; to stop a topic, use kagami switchover or kagami "+
 			"failover", m.Name, messages.FormatList(o.Topics))
+	}
+	isNew := func(topic string) bool { return !m.Cycle[topic].Has(cycle.Retired) }
+	if len(others) == 0 && !slices.ContainsFunc(copies, isNew) {
+		return nil, nil
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(copies, others))))
 	if o.Confirm != nil {
@@ -147,7 +153,7 @@ func areReplaced(ctx context.Context, dst *client.Client, o Options, incomplete 
 // readSelected returns the status of the topics that o selects.
 func readSelected(ctx context.Context, dst *client.Client, o Options) (client.MirrorStatus, error) {
 	patterns, err := messages.CompilePatterns(o.Topics)
-	if err != nil {
+	if err = cmp.Or(err, cycle.RetireTopics.Check(o.given(), nil)); err != nil {
 		return client.MirrorStatus{}, err
 	}
 	return readMirror(ctx, dst, o.Mirror, patterns)

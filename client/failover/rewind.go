@@ -80,17 +80,8 @@ func keptTopics(keep []string, m client.MirrorStatus) ([]string, error) {
 
 // planRewind returns nil unless the operation is a rewind.
 func (op *operation) planRewind(ctx context.Context, m client.MirrorStatus) (*messages.RewindPlan, error) {
-	switch {
-	case op.At == nil && len(op.Keep) > 0:
-		return nil, errors.New("--keep needs --at")
-	case op.At == nil:
+	if op.At == nil {
 		return nil, nil //nolint:nilnil // see above
-	case op.Latest:
-		return nil, errors.New("--at and --latest exclude each other")
-	case m.Target.Fed() && !op.ToKagami:
-		return nil, newError(ErrCannotRewind, nil,
-			"nothing was changed, because the target has the later records already. "+
-				"Add --to kagami, which makes the rewound topics writable on this cluster")
 	}
 	return PlanRewind(ctx, op.dst, op.Options, m, messages.RewindPreview)
 }

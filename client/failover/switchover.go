@@ -17,6 +17,7 @@ import (
 
 	"kagami/client"
 	"kagami/fetch"
+	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
@@ -42,9 +43,11 @@ type SwitchoverOptions struct {
 	// Reverse, if not nil, makes the old source mirror the topics from the destination afterwards. It
 	// holds the settings of that mirror. bootstrap.servers defaults to the destination's nodes.
 	Reverse map[string]string
-	// Decisions settles differences between this cluster and the target of a return. The other fields that Options
-	// lacks do not apply to a return.
+	// Decisions settles differences between this cluster and the target of a return.
 	Decisions messages.Decisions
+	// Explicit has the options that an operator has given, if their fields also have a default. They are refused where
+	// they do not apply.
+	Explicit []cycle.Option
 }
 
 // switchover is one run of [Switchover].
@@ -146,11 +149,12 @@ func chooseDirection(
 		return nil, nil, newError(ErrNotDrained, nil,
 			"%w, and nothing was changed, because the mirror's coordinator does not respond", context.Cause(ctx))
 	}
-	switch returns, err := choosesReturn(op.selected, o.destination(), op.patterns.Match); {
-	case !returns:
-		return op, nil, err
-	case o.Reverse != nil:
-		return nil, nil, errors.New("--reverse needs a Kagami source; leave it out, and run kagami reverse afterwards")
+	returns, err := choosesReturn(op.selected, o.destination(), op.patterns.Match)
+	if !returns {
+		return op, nil, cmp.Or(err, cycle.SwitchOver.Check(o.given(), nil))
+	}
+	if err := cycle.FinishReturn.Check(o.given(), nil); err != nil {
+		return nil, nil, err
 	}
 	back := returnSwitchover{
 		Options:   op.Options,
@@ -164,7 +168,11 @@ func chooseDirection(
 
 // beginSwitchover connects to the source. The caller must close that client.
 func (op *operation) beginSwitchover(ctx context.Context, o SwitchoverOptions) (_ *switchover, err error) {
-	op.ToKagami = false // it has named the destination, but only a failover takes topics from a target
+	if err := op.askTable(op.selected, cycle.Switchover); err != nil {
+		return nil, err
+	}
+	op.To = op.destination()
+	op.ToKagami = false // it only names the destination, because only a failover takes topics from a target
 	s := &switchover{operation: op, quiet: o.Quiet, allowUnderMinISR: o.AllowUnderMinISR, overtime: o.Overtime}
 	if s.overtime == nil {
 		s.overtime = func() func() { return func() {} }
@@ -431,6 +439,9 @@ func (s *switchover) drain(ctx context.Context) (m client.MirrorStatus, idle sou
 		var waived map[string]bool
 		if err == nil {
 			m = withoutDeleted(now)
+			if err := s.askTable(m, cycle.Switchover); err != nil { // the target may be removed during the wait
+				return m, idle, err
+			}
 			found, waived, err = s.checkISRs(ctx, m)
 			found = append(found, standbyBlockers(m)...)
 			holding, _ := s.findHolder(ctx, m) // findBlockers reports the errors of the same requests

@@ -18,33 +18,6 @@ import (
 // error.
 const reasonInterval = 20 * time.Second
 
-// checkToKagami fails with [ErrMovedAway] if the target may accept writes to the topics, unless their loss has been
-// accepted. Topics that have moved earlier do not delay the others, and the stop leaves them read-only.
-func (op *operation) checkToKagami(m client.MirrorStatus) error {
-	if !op.ToKagami || op.reclaims() {
-		return nil
-	}
-	row, taken := m.Cycle.Refused(cycle.ToKagami)
-	others := m.Cycle.Where(func(p cycle.Position) bool { return !cycle.Decide(p, cycle.ToKagami).Refuses() })
-	if row.Refuses() && (len(others) == 0 || len(m.Cycle.In(cycle.Promoted)) > 0) {
-		return newError(ErrMovedAway, taken, "nothing was changed, because %s:%s", row.Refusal, bulletList(taken))
-	}
-	return nil
-}
-
-// checkUsableCopy fails if the usable copy is the target's earlier one, unless the operator has chosen this cluster.
-func (op *operation) checkUsableCopy(m client.MirrorStatus) error {
-	row, topics := m.Cycle.Refused(cycle.Failover)
-	if op.ToKagami || !row.Refuses() {
-		return nil
-	}
-	kind := ErrMovedAway
-	if m.Target.Fed() {
-		kind = ErrStopPending
-	}
-	return newError(kind, topics, "nothing was changed, because %s", row.Refusal)
-}
-
 // DescribeStall says in one line why the stuck target of m could not take over, and what the operator can do. The text
 // begins in lower case and ends with a period.
 func DescribeStall(m client.MirrorStatus) string {

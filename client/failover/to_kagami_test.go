@@ -14,13 +14,16 @@ import (
 func TestFailoverToKagamiRefusesTopicsThatTheTargetMayHave(t *testing.T) {
 	op := &operation{Options: Options{ToKagami: true}}
 	check := func(a, b cycle.State) error {
-		return op.checkToKagami(client.MirrorStatus{Cycle: cycle.Positions{"a": {State: a}, "b": {State: b}}})
+		return op.askTable(
+			client.MirrorStatus{Cycle: cycle.Positions{"a": {State: a}, "b": {State: b}}},
+			cycle.Failover,
+		)
 	}
 	require.ErrorContains(t, check(cycle.OnTarget, cycle.OnTarget), "the target accepts writes")
 	require.ErrorContains(t, check(cycle.Releasing, cycle.OnTarget), "may already have unlocked")
 	require.ErrorIs(t, check(cycle.Promoted, cycle.Fed), ErrMovedAway)
 	require.NoError(t, check(cycle.OnTarget, cycle.Fed), "a moved topic must not delay the other")
-	require.NoError(t, op.checkToKagami(client.MirrorStatus{}), "a failover needs no report")
+	require.NoError(t, op.askTable(client.MirrorStatus{}, cycle.Failover), "a failover needs no report")
 }
 
 func TestReclaimedTopicIsNotReportedWithTheJumpAndLossOfItsEarlierStop(t *testing.T) {

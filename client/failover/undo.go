@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/messages"
@@ -39,11 +40,17 @@ func PreviewUndo(ctx context.Context, dst *client.Client, o Options) (*UndoRepor
 }
 
 func undo(ctx context.Context, dst *client.Client, o Options, action messages.TargetAction) (*UndoReport, error) {
+	if err := cycle.UndoMove.Check(o.given(), nil); err != nil {
+		return nil, err
+	}
 	op, m, err := begin(ctx, dst, o)
 	if err != nil {
 		return nil, err
 	}
 	m = op.leaveOutDeleted(m)
+	if err := op.askTable(m, cycle.Undo); err != nil {
+		return nil, err
+	}
 	report := &UndoReport{
 		Mirror: m.Name, Source: m.Source, Topics: append([]string{}, stoppedTopics(m)...),
 		DryRun: action == messages.TargetPlanUndo,

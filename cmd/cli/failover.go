@@ -20,6 +20,7 @@ import (
 	"kagami/cmd/internal/progress"
 	"kagami/cmd/internal/screen"
 	"kagami/cmd/internal/status"
+	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/escape"
@@ -54,18 +55,12 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 		"with --to kagami, include topics that have moved to a lost target, without the records that it has accepted; "+
 			"with --at, continue although a log cannot reach that time")
 	undo := cmd.Flags().Bool("undo", false, "mirror the topics from the source again, unless they have taken writes")
-	at := cmd.Flags().String("at", "", "rewind to "+timeUsage)
+	cmd.Flags().String("at", "", "rewind to "+timeUsage)
 	keep := cmd.Flags().String("keep", "", "with --at, comma-separated names or patterns of input topics that keep "+
 		"their later records, while their groups return")
 	addFailoverFlags(cmd, func(
 		ctx context.Context, dst *client.Client, o failover.Options, confirm func(string) error,
 	) (*failover.Report, error) {
-		if *undo {
-			return nil, undoFailover(ctx, cmd, dst, o, confirm)
-		}
-		if *acceptLoss && !o.ToKagami && *at == "" {
-			return nil, errors.New("--accept-data-loss needs --to kagami or --at")
-		}
 		var err error
 		if o.At, err = parseRewindTime(cmd.Flag("at"), time.Now()); err != nil {
 			return nil, err
@@ -73,6 +68,9 @@ the mirror config mirror.rewind.ms. The later records go to the quarantine.`,
 		o.Latest = *latest
 		o.AcceptDataLoss = *acceptLoss
 		o.Keep = messages.ParseList(*keep)
+		if *undo {
+			return nil, undoFailover(ctx, cmd, dst, o, confirm)
+		}
 		if *dryRun {
 			report, m, err := failover.Preview(ctx, dst, o)
 			if report == nil || len(report.Unchanged) > 0 {
@@ -111,7 +109,7 @@ func confirmFailover(cmd *cobra.Command, o failover.Options, p failover.Plan, co
 	if byTopic := p.Status.RollsBack(); len(byTopic) > 0 && !o.Latest {
 		rollback = ", roll back " + protection.CountRolledBack(byTopic)
 	}
-	if o.AcceptDataLoss {
+	if o.ToKagami && o.AcceptDataLoss {
 		return confirm("Make the topics writable here without any record that the target has accepted?")
 	}
 	if o.ToKagami && p.Status.Target.Fed() {
@@ -260,6 +258,8 @@ records and the group offsets, and unlocks the topics there. That continues afte
 		ctx context.Context, dst *client.Client, common failover.Options, confirm func(string) error,
 	) (_ *failover.Report, err error) {
 		o.Options = common
+		o.Explicit = slices.Concat(
+			cycle.OptionQuietPeriod.If(fs.Changed("quiet-period")), cycle.OptionSourceConfig.If(*sourceConfig != ""))
 		o.Decisions, err = decisions()
 		switch {
 		case err != nil:
@@ -421,6 +421,10 @@ risk records-missing is copied again in the same way.`,
 		retired, err := retire(cmd.Context(), client.Wrap(cl), o)
 		if err != nil {
 			return err
+		}
+		if len(retired) == 0 {
+			printf(cmd.OutOrStdout(), "Nothing was changed, because the topics are retired already.\n")
+			return nil
 		}
 		printf(cmd.OutOrStdout(), "Retired %s: %s\n",
 			plural.Count(len(retired), "topic"), screen.Names(retired, showsAll(cmd)))

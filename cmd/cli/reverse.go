@@ -27,6 +27,7 @@ has them. That cluster keeps what the two have in common, its other records move
 only the difference. Writes stay where they are. The way back after a failover is: reverse, switchover, reverse.
 
 The command returns once the change is stored. If it is repeated, it only applies its options, such as --throttle.
+An option that does not apply where the topics are is refused.
 Before the topics have moved, --dry-run checks whether a reversal would be possible.`,
 		Example: "  kagami reverse --target a:9092\n  kagami reverse --target-config a.properties --dry-run\n" +
 			"  kagami reverse --throttle 50MiB",
@@ -43,8 +44,6 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 		"do not mirror the new source's topics that match these `PATTERNS`")
 	fs.BoolVar(&options.NoTarget, "no-target", false,
 		"only mirror, with Kagami as the standby, e.g. while the former source is down")
-	cmd.MarkFlagsMutuallyExclusive("no-target", "target")
-	cmd.MarkFlagsMutuallyExclusive("no-target", "target-config")
 	addTargetCommandFlags(cmd, 5*time.Minute,
 		func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 			req, err := request()
@@ -65,7 +64,7 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 			case *dryRun:
 				return c.Plan(ctx, req)
 			}
-			return c.Reverse(ctx, req, fs.Changed("throttle"))
+			return c.Add(ctx, req)
 		})
 	return cmd
 }

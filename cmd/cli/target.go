@@ -51,7 +51,7 @@ as a password, and --throttle, --replication-factor and --dedicated change those
 			case *dryRun:
 				return c.Plan(ctx, req)
 			}
-			return c.Add(ctx, req, cmd.Flags().Changed("throttle"))
+			return c.Add(ctx, req)
 		})
 	return cmd
 }
@@ -112,10 +112,12 @@ func addFeedFlags(cmd *cobra.Command) (_ func() (messages.TargetRequest, error),
 		case err != nil || rate > math.MaxInt64:
 			return req, fmt.Errorf("--throttle %s is not a number of bytes per second, such as 1000000 or 50MiB",
 				*throttle)
-		case req.ReplicationFactor < 0:
+		case req.ReplicationFactor <= 0 && cmd.Flags().Changed("replication-factor"):
 			return req, errors.New("--replication-factor must be positive")
 		}
-		req.ThrottleBytes = int64(rate)
+		if cmd.Flags().Changed("throttle") {
+			req.ThrottleBytes = new(int64(rate))
+		}
 		req.Config, err = settings()
 		if cmd.Flags().Changed("dedicated") {
 			req.Dedicated = dedicated
@@ -250,23 +252,21 @@ func printTarget(cmd *cobra.Command, r *targetcli.Report, advice protection.Conn
 
 // stepAfter says how to continue after a plan or a change. Only the status says where the topics go next.
 func stepAfter(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) string {
-	isPlan := isSet(cmd, "dry-run") && !r.IsReversal(messages.ReversalNone)
+	isPlan := isSet(cmd, "dry-run")
+	seeStatus := "See where the topics are now, and the next step:\n  " + advice.Command("status", r.Mirror)
 	switch {
+	case r.NoChange != "":
+		return "Nothing was changed, because " + r.NoChange + ".\n" + seeStatus
 	case r.Reversal != nil && r.Reversal.Rehearsal:
 		return "A reversal would be possible. Run it once a switchover or failover has moved the topics."
 	case isPlan && consentOptions(r.Verdict) != "":
 		return "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
 	case isPlan:
 		return "Ready. To begin, repeat this command without --dry-run."
-	case isSet(cmd, "dry-run"):
-		return "Nothing was changed."
-	case isSet(cmd, "no-target") && r.Address == "":
-		return "Once the former source is back, make it the target:\n  " +
-			advice.Command("reverse", r.Mirror, "--target-config", "FILE")
-	case r.Feeds() || r.Reversal != nil:
+	case r.Copies:
 		return "Wait until the copy has caught up:\n  " + advice.Command("status", r.Mirror, "--wait", "1h")
 	}
-	return "See where the topics are now, and the next step:\n  " + advice.Command("status", r.Mirror)
+	return seeStatus
 }
 
 func targetPromoteCommand() *cobra.Command {

@@ -16,11 +16,6 @@ import (
 func undoFailover(
 	ctx context.Context, cmd *cobra.Command, dst *client.Client, o failover.Options, confirm func(string) error,
 ) error {
-	for _, name := range []string{"latest", "to", "accept-data-loss", "at", "keep"} {
-		if cmd.Flags().Changed(name) {
-			return fmt.Errorf("--undo cannot be combined with --%s", name)
-		}
-	}
 	o.Confirm = func(p failover.Plan) error {
 		return confirm(fmt.Sprintf("Make %s read-only on the standby, and mirror %s from %s again?",
 			plural.Count(len(p.Topics), "topic"), plural.Word(len(p.Topics), "it", "them"),

@@ -97,6 +97,10 @@ func TestDesignPageIsUpToDate(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", join(r.On, "`%s`"), r.cells(), result, r.GivesUp)
 	}
+	b.WriteString("\n## Operations\n\n| The command | Options | Only if they are in effect |\n| --- | --- | --- |\n")
+	for _, o := range Operations() {
+		fmt.Fprintf(&b, "| %s | %s | %s |\n", o.Does, join(o.Options, "`%s`"), join(o.Repeated, "`%s`"))
+	}
 	b.WriteString("\n## Advice\n\nThe first row that matches any topic gives the steps of the mirror.\n\n")
 	b.WriteString("| State | If | Unless | Next | Otherwise |\n| --- | --- | --- | --- | --- |\n")
 	for _, a := range advice {

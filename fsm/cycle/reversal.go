@@ -8,49 +8,49 @@ import (
 )
 
 // ChooseReversal returns what [Reverse] does to a mirror, and to which of the selected topics. One command does one
-// kind of reversal, so it refuses an ambiguous selection as well as what the table refuses. isExplicit means that the
-// command has --topics. Errors wrap [messages.ErrInvalidRequest].
-func ChooseReversal(all, selected Positions, isExplicit bool) (messages.ReversalKind, []string, error) {
-	refuse := func(format string, lists ...[]string) (messages.ReversalKind, []string, error) {
+// operation, so it refuses an ambiguous selection as well as what the table refuses. Errors wrap
+// [messages.ErrInvalidRequest].
+func ChooseReversal(all, selected Positions, o messages.ReverseOptions) (*Operation, []string, error) {
+	refuse := func(format string, lists ...[]string) (*Operation, []string, error) {
 		args := []any{messages.ErrInvalidRequest}
 		for _, names := range lists {
 			args = append(args, messages.ShortList(names))
 		}
-		return "", nil, fmt.Errorf("%w: "+format, args...)
+		return nil, nil, fmt.Errorf("%w: "+format, args...)
 	}
 
 	isSelected := func(name string) bool { return selected[name].State != "" }
 	isLeftOut := func(name string) bool { return !isSelected(name) && !all[name].Has(Retired) }
 	onKagami := selected.In(OnKagami, Split, FailingBack)
 	returned := selected.In(Returned)
-	onTarget := selected.Where(Position.hasMoved)
+	onTarget := selected.Where(func(p Position) bool { return p.hasMoved() && !p.Has(Retired) })
 	allOnTarget := all.Where(Position.hasMoved)
 	mirrored := selected.In(following...)
 	ofReturn := all.In(returning...)
 
 	const ambiguous = "the topics take writes on different clusters, so select either %s or %s with --topics"
 	switch row, refused := selected.Refused(Reverse); {
-	case slices.ContainsFunc(ofReturn, isSelected) && (!isExplicit || len(onKagami) == 0):
-		return messages.ReversalNone, ofReturn, nil
+	case slices.ContainsFunc(ofReturn, isSelected) && (len(o.Topics) == 0 || len(onKagami) == 0):
+		return AdjustReturn, ofReturn, nil
 	case len(returned) > 0 && len(onKagami) > 0:
 		return refuse(ambiguous, returned, onKagami)
 	case len(onTarget) > 0 && len(returned)+len(onKagami) > 0:
 		return refuse(ambiguous, slices.Concat(returned, onKagami), onTarget)
-	case row.Refuses():
-		return "", nil, row.Err(refused...)
+	case row.Refuses() && !row.If.Has(KagamiSource): // ExplainFailback refuses with the commands to use instead
+		return nil, nil, row.Err(refused...)
 	case len(returned) > 0:
-		return messages.ReversalMirror, returned, nil
+		return MirrorAgain, returned, nil
 	case len(onKagami) > 0 && slices.ContainsFunc(all.In(Returned), isLeftOut):
 		return refuse("a new return would replace what is stored about the last one; "+
 			"first run kagami reverse with --topics for %s", all.In(Returned))
 	case len(onKagami) > 0:
-		return messages.ReversalReturn, onKagami, nil
+		return chooseReturn(selected[onKagami[0]]), onKagami, nil
 	case len(onTarget) > 0 && slices.ContainsFunc(allOnTarget, isLeftOut):
 		return refuse("a mirror has one source, so %s must be reversed together; leave out --topics", allOnTarget)
 	case len(onTarget) > 0:
-		return messages.ReversalSwap, onTarget, nil
+		return chooseSwap(o), onTarget, nil
 	case len(mirrored) > 0:
-		return messages.ReversalNone, mirrored, nil
+		return chooseWhileFollowing(selected[mirrored[0]], o), mirrored, nil
 	case len(selected.In(Elsewhere)) > 0:
 		return refuse("these topics have moved to a cluster that is not the mirror's source: %s; after a return, "+
 			"give the mirror that cluster's address with kagami mirror alter, and repeat the command",
@@ -58,4 +58,36 @@ func ChooseReversal(all, selected Positions, isExplicit bool) (messages.Reversal
 	}
 	return refuse("no selected topic can be reversed; --topics takes regular expressions, " +
 		"and defaults to the mirror's topics that are not retired")
+}
+
+func chooseReturn(p Position) *Operation {
+	if p.Has(KagamiSource) {
+		return ExplainFailback
+	}
+	return StartReturn
+}
+
+func chooseSwap(o messages.ReverseOptions) *Operation {
+	if o.NoTarget {
+		return SwapWithoutTarget
+	}
+	return Swap
+}
+
+// chooseWhileFollowing returns the operation for topics that take their writes on the source. A rehearsal plans the one
+// that would follow their move.
+func chooseWhileFollowing(p Position, o messages.ReverseOptions) *Operation {
+	switch {
+	case p.Has(HasTarget) && o.Rehearse:
+		return chooseSwap(o)
+	case p.Has(HasTarget):
+		return AdjustTarget
+	case o.NoTarget:
+		return KeepFollowing
+	case Decide(p, Reverse).Accepts():
+		return FeedFormerSource
+	case o.Rehearse:
+		return chooseReturn(p)
+	}
+	return KeepFollowing
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/messages"
 )
 
 // world is a mirror with two topics. It adds to the table what commands do to the mirror as a whole.
@@ -195,7 +197,7 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 					selected[topic] = ps[topic]
 				}
 				if slices.Contains(reversals, step.Command) {
-					_, _, err := ChooseReversal(ps, selected, true)
+					_, _, err := ChooseReversal(ps, selected, messages.ReverseOptions{Topics: topics})
 					require.NoError(t, err, "%s", w)
 				}
 			}

@@ -107,7 +107,7 @@ func (b *targets) measureReturn(
 	}
 	plan, err := adm.Target(b.ctx, messages.TargetRequest{
 		Action: messages.TargetAdd, Mirror: "m", Reverse: &messages.ReverseOptions{Topics: []string{topic}},
-		ReplicationFactor: 2,
+		TargetOptions: messages.TargetOptions{ReplicationFactor: 2},
 	})
 	require.NoError(t, err)
 	require.Empty(t, slices.Concat(plan.Refusals, plan.RiskLines()))

@@ -71,6 +71,7 @@ func TestAdviceLeadsHomeAfterARetirementARepeatedStartAndAPromotion(t *testing.T
 	toA.awaitStatus("topic " + orders + ": not caught up here yet")
 	require.NoError(t, c.Kill(1))
 	toA.takeNextStep("target remove", cycle.SourceLost)
+	require.Contains(t, toA.kagami(1, "switchover", "--yes"), "the removed target has the usable copy")
 	toA.takeNextStep("target promote", cycle.SourceLost)
 	fix.setBrokerConfig(config.MirrorThrottledRate, nil)
 	toA.takeNextStep("reverse --no-target", cycle.SourceLost)

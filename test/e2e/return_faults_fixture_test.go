@@ -228,14 +228,17 @@ func (w *faultyReturn) begin(throttle int64) {
 	w.t.Helper()
 	w.request(messages.TargetRequest{
 		Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics}, Adopt: w.topics,
-		ThrottleBytes: throttle, AcceptRisks: []string{"no-cordon"},
+		TargetOptions: messages.TargetOptions{ThrottleBytes: &throttle}, AcceptRisks: []string{"no-cordon"},
 		LockOutWriters: true, // the plan would wait for the writer of the tail to stay silent
 	})
 }
 
 func (w *faultyReturn) unthrottle() {
 	w.t.Helper()
-	w.request(messages.TargetRequest{Action: messages.TargetThrottle})
+	w.request(messages.TargetRequest{
+		Action: messages.TargetAdd, Reverse: &messages.ReverseOptions{Topics: w.topics},
+		TargetOptions: messages.TargetOptions{ThrottleBytes: new(int64)},
+	})
 }
 
 // await waits for a status that satisfies done.

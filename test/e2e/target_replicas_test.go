@@ -86,7 +86,7 @@ func TestNewTopicsGetReplicasOnTheRegisteredBrokers(t *testing.T) {
 	create("single")
 	awaitReplicas("single", 1)
 	w.kagami(0, "target", "add", "--replication-factor", "3")
-	require.Contains(t, w.kagami(0, "target", "add", "--replication-factor", "3"), "nothing was changed")
+	require.Contains(t, w.kagami(0, "target", "add", "--replication-factor", "3"), "Nothing was changed")
 	create("triple")
 	awaitReplicas("triple", 3)
 	w.awaitStatus("fewer than 3 replicas")

@@ -76,7 +76,9 @@ func TestReversalsSendOnlyTheDifference(t *testing.T) {
 	settingsOfA := "--target-config=" + fix.writeMirrorConfig("bootstrap.servers="+a.Bootstrap())
 	toA := toC.reversed()
 	require.Contains(t, toC.kagami(0, "reverse", "--dry-run", settingsOfA), "A reversal would be possible")
-	require.Contains(t, toC.kagami(0, "reverse", "--yes", settingsOfA), "and feeds "+c.Bootstrap(), "nothing has moved")
+	require.Contains(t, toC.kagami(1, "reverse", "--yes", settingsOfA), "has nothing to reverse")
+	require.Contains(t, toC.kagami(0, "reverse", "--yes"), "Nothing was changed, because the topics accept writes on")
+	require.Contains(t, toC.kagami(0, "target", "add", toC.settings), "Nothing was changed, because the mirror has")
 
 	// The failover aborts a transaction that A goes on to commit, and A takes more records.
 	open := fix.beginTransaction(a.Bootstrap(), events)

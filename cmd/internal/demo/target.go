@@ -33,7 +33,7 @@ func (d *demo) addTarget(ctx context.Context) error {
 		return nil
 	}
 	request := messages.TargetRequest{Config: map[string]string{config.BootstrapServers: d.TargetBootstrap}}
-	if plan, err := d.targetCommand().Add(ctx, request, false); err != nil {
+	if plan, err := d.targetCommand().Add(ctx, request); err != nil {
 		if plan != nil {
 			d.logf("%s", plan)
 		}
@@ -155,7 +155,7 @@ func (d *demo) reverse(ctx context.Context, name string, settings map[string]str
 			d.logf("   %-10s  %s keeps %s, loses %d to the quarantine, and gets %d.",
 				a.Name, name, plural.Count(a.Kept, "offset"), a.Quarantined, a.ToSend)
 		}
-		plan, err = c.Reverse(ctx, request, false)
+		plan, err = c.Add(ctx, request)
 	}
 	if err != nil {
 		if plan != nil {

@@ -11,6 +11,8 @@ import (
 type Output struct {
 	Mirror string               `json:"mirror"`
 	Phase  messages.TargetPhase `json:"phase"` // empty in a plan
+	// NoChange is [Report].NoChange.
+	NoChange string `json:"noChange,omitempty"`
 	// Command is the complete command that gives the consent which the plan needs. The caller sets it.
 	Command  string                   `json:"command,omitempty"`
 	Reversal *messages.ReversalReport `json:"reversal,omitempty"`
@@ -79,7 +81,7 @@ func (r *Report) Output() Output {
 		Mirror: r.Mirror, Phase: r.Phase, Reversal: r.Reversal, Target: r.Address, ClusterID: r.ClusterID,
 		ThrottleBytes: r.ThrottleBytes, Dedicated: r.Dedicated, Abandoned: r.Abandoned, Problem: r.Problem,
 		Leftovers: r.Leftovers, Planned: r.Planned, Adoptions: r.Adoptions, Differences: r.Differences,
-		Notes: r.Notes, Verdict: r.Verdict, Replaced: slices.Sorted(maps.Keys(r.Replaced)),
+		NoChange: r.NoChange, Notes: r.Notes, Verdict: r.Verdict, Replaced: slices.Sorted(maps.Keys(r.Replaced)),
 	}
 	if g := r.Guest; g.BrokerID != 0 {
 		out.Guest = guestOutput{BrokerID: g.BrokerID, Listener: g.Listener, Address: r.GuestAddress, Node: r.Node}

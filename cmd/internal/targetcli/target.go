@@ -21,7 +21,6 @@ import (
 	"kagami/cmd/internal/screen"
 	"kagami/fetch/kraft"
 	"kagami/internal/clock"
-	"kagami/internal/config"
 	"kagami/internal/escape"
 	"kagami/internal/plural"
 	"kagami/internal/timefmt"
@@ -52,6 +51,11 @@ type Command struct {
 // Report is the result of a subcommand.
 type Report struct {
 	messages.TargetReport
+	// NoChange is the reason, as a clause, if the command has found nothing to change.
+	NoChange string
+	// Copies means that the command has started a copy, which takes time to catch up.
+	Copies bool
+
 	listsPartitions, all bool
 	allInSync            bool // a wait has succeeded
 }
@@ -80,6 +84,7 @@ func (c Command) Plan(ctx context.Context, request messages.TargetRequest) (*Rep
 	if err != nil {
 		return nil, err
 	}
+	plan.NoChange = plan.explainNoChange()
 	return plan, plan.check(messages.TargetRequest{
 		AcceptRisks:    plan.RiskKinds(),
 		AcceptDataLoss: true,
@@ -123,55 +128,10 @@ func (r *Report) cannotReachFormerSource() bool {
 	return isDue && r.Address != "" && r.ClusterID == ""
 }
 
-// Add shows the plan, asks for confirmation and adds a target. If the mirror has one, it changes its
-// settings and, with setThrottle, its throttle.
-func (c Command) Add(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*Report, error) {
-	r, err := c.send(ctx, messages.TargetStatus, messages.TargetRequest{})
-	switch {
-	case errors.Is(err, kerr.ResourceNotFound), err == nil && r.Phase.Ended():
-		return c.addNew(ctx, request)
-	case err != nil:
-		return nil, err
-	case !r.Feeds():
-		return r, errors.New("the mirror's previous target is still being removed; see kagami target remove")
-	}
-	if err := c.confirmDedicated(r, request); err != nil {
-		return nil, err
-	}
-	if len(request.Replace) > 0 {
-		if err := c.Confirm(r.replacementQuestion(request.Replace)); err != nil {
-			return nil, err
-		}
-	}
-	r, err = c.send(ctx, messages.TargetAdd, request)
-	switch {
-	case err != nil:
-		return nil, err
-	case r.check(request) != nil:
-		return r, r.check(request)
-	case r.NewConnection:
-		c.logf("The target's settings have been replaced, which pauses the copy for about ten seconds. " +
-			"Check kagami status in a minute.")
-	case r.NewSettings && request.ReplicationFactor > 0:
-		c.logf("The options are stored. New topics get %s, and kagami status names the topics that have fewer.",
-			plural.Count(r.ReplicationFactor, "replica"))
-	case r.NewSettings:
-		c.logf("The options are stored. Check kagami status in a minute.")
-	case slices.ContainsFunc(request.Replace, func(name string) bool { return !r.Replaced[name].IsZero() }):
-		c.logf("The consent to the replacement is stored. To wait for it, run: kagami status --wait 1h")
-	case !setThrottle:
-		c.logf("The mirror has this target already, and nothing was changed.")
-	}
-	if setThrottle {
-		return c.send(ctx, messages.TargetThrottle, messages.TargetRequest{ThrottleBytes: request.ThrottleBytes})
-	}
-	return r, nil
-}
-
-// confirmDedicated asks before a request widens what is copied to the standing target r, if that is being fed.
+// confirmDedicated asks before a request widens what is copied to the running target r.
 func (c Command) confirmDedicated(r *Report, request messages.TargetRequest) error {
 	widens := request.Dedicated != nil && *request.Dedicated && !r.Dedicated
-	if !widens || !r.Feeds() || r.Return != nil {
+	if !widens {
 		return nil
 	}
 	return c.Confirm(
@@ -179,47 +139,24 @@ func (c Command) confirmDedicated(r *Report, request messages.TargetRequest) err
 			escape.OneLine(r.Address)))
 }
 
-// Reverse shows the plan, asks for confirmation, and makes the cluster that last gave up the topics follow the one that
-// has them. If it does already, Reverse only applies the options, including the throttle if setThrottle is set.
-// request.Reverse must not be nil.
-func (c Command) Reverse(ctx context.Context, request messages.TargetRequest, setThrottle bool) (*Report, error) {
-	r, err := c.addNew(ctx, request)
-	if err != nil || !setThrottle || r.ThrottleBytes == request.ThrottleBytes {
-		return r, err
-	}
-	if !r.Feeds() {
-		c.logf("Warning: --throttle applies only to a target. The broker config %s limits mirroring.",
-			config.MirrorThrottledRate)
-		return r, nil
-	}
-	throttle := messages.TargetRequest{ThrottleBytes: request.ThrottleBytes, Return: r.Return != nil}
-	if _, err := c.send(ctx, messages.TargetThrottle, throttle); err != nil {
-		return nil, err
-	}
-	r.ThrottleBytes = request.ThrottleBytes
-	return r, nil
-}
-
-func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*Report, error) {
+// Add shows the plan, asks for confirmation, and then adds a target or, with request.Reverse, makes the cluster that
+// last gave up the topics follow the one that has them. If the right cluster follows already, it only applies the
+// options.
+func (c Command) Add(ctx context.Context, request messages.TargetRequest) (*Report, error) {
 	plan, err := c.Plan(ctx, request)
-	if plan != nil && plan.changesNothing(request) { // the request tells a repetition from a mistake
-		if err := c.confirmDedicated(plan, request); err != nil {
-			return nil, err
-		}
-		plan, err = c.send(ctx, messages.TargetAdd, request)
-		if err == nil {
-			err = plan.check(request)
-		}
-		return plan, err
-	}
 	if err == nil {
 		err = plan.check(request)
 	}
 	if err != nil {
 		return plan, err
 	}
-	c.logf("%s", plan)
-	if err := c.Confirm(plan.question()); err != nil {
+	if plan.onlyAdjusts() {
+		err = c.confirmDedicated(plan, request)
+	} else {
+		c.logf("%s", plan)
+		err = c.Confirm(plan.question())
+	}
+	if err != nil {
 		return nil, err
 	}
 	for _, a := range plan.Adoptions {
@@ -229,20 +166,41 @@ func (c Command) addNew(ctx context.Context, request messages.TargetRequest) (*R
 	switch {
 	case err != nil && client.IsTransient(err):
 		return nil, fmt.Errorf("%w; the change may have been made, so repeat the command", err)
-	case err == nil && r.check(request) != nil:
+	case err != nil:
+		return nil, err
+	case r.check(request) != nil:
 		return r, errors.Join(errors.New("the clusters have changed since the first plan"), r.check(request))
+	case r.NewConnection:
+		c.logf("The target's settings have been replaced, which pauses the copy for about ten seconds.")
+	case r.NewSettings && request.ReplicationFactor > 0:
+		c.logf("The options are stored. New topics get %s, and kagami status names the topics that have fewer.",
+			plural.Count(r.ReplicationFactor, "replica"))
+	case r.NewSettings:
+		c.logf("The options are stored.")
+	case plan.onlyAdjusts():
+		r.NoChange = plan.NoChange
 	}
-	return r, err
+	r.Copies = !plan.onlyAdjusts()
+	return r, nil
 }
 
-// changesNothing reports whether a plan shows that the mirror has been reversed already, or that its topics have yet to
-// move.
-func (r *Report) changesNothing(request messages.TargetRequest) bool {
-	if request.Reverse == nil || r.Reversal == nil {
-		return false
+// onlyAdjusts reports whether the plan r neither starts a copy nor replaces a topic.
+func (r *Report) onlyAdjusts() bool {
+	return r.IsReversal(messages.ReversalNone) || (r.Feeds() && len(r.Replaced) == 0)
+}
+
+// explainNoChange returns [Report].NoChange for the plan r.
+func (r *Report) explainNoChange() string {
+	switch {
+	case !r.onlyAdjusts() || r.NewSettings:
+		return ""
+	case r.Reversal == nil:
+		return "the mirror has this target already, with these options"
+	case r.Return != nil:
+		return r.name() + " is running already, with these options"
 	}
-	wantsNoMore := r.IsReversal(messages.ReversalNone) || request.Reverse.NoTarget
-	return r.Reversal.Rehearsal || (r.Reversal.Done && wantsNoMore)
+	return fmt.Sprintf("the topics accept writes on %s, which %s follows already; only a failover or a switchover "+
+		"leaves something to reverse", escape.OneLine(r.Reversal.Source), cmp.Or(r.Reversal.Follower, "Kagami"))
 }
 
 func (r *Report) replacementQuestion(topics []string) string {
@@ -312,6 +270,9 @@ func (c Command) Remove(ctx context.Context, force bool) (*Report, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if !isRunning {
+		r.NoChange = r.name() + " has ended already"
 	}
 	for shown := ""; !r.Phase.Ended(); {
 		switch latest, err := c.send(ctx, messages.TargetRemove, messages.TargetRequest{

@@ -71,11 +71,9 @@ func standing(r *response) {
 
 func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 	type action = func(Command, context.Context) (*Report, error)
-	reverse := func(throttle int64, risks ...string) action {
-		request := messages.TargetRequest{
-			Reverse: &messages.ReverseOptions{}, ThrottleBytes: throttle, AcceptRisks: risks,
-		}
-		return func(c Command, ctx context.Context) (*Report, error) { return c.Reverse(ctx, request, throttle > 0) }
+	reverse := func(risks ...string) action {
+		request := messages.TargetRequest{Reverse: &messages.ReverseOptions{}, AcceptRisks: risks}
+		return func(c Command, ctx context.Context) (*Report, error) { return c.Add(ctx, request) }
 	}
 	remove := func(address string, topics ...string) action {
 		return func(c Command, ctx context.Context) (*Report, error) {
@@ -115,16 +113,15 @@ func TestCommandsSendRequestsUntilTheGoalIsReached(t *testing.T) {
 		responses         []response
 		requests, wantErr string
 	}{
-		"start":                 {reverse(0), []response{plan, copying}, "plan add", ""},
-		"start with risks":      {reverse(0), []response{risky}, "plan", "--accept-risks r"},
-		"start accepting risks": {reverse(0, "r"), []response{risky, copying}, "plan add", ""},
-		"start refused":         {reverse(0), []response{refused}, "plan", "refusals"},
-		"start refused late":    {reverse(0), []response{plan, refused}, "plan add", "refusals"},
-		"start unconfirmed":     {reverse(0), []response{plan, down}, "plan add", "repeat the command"},
-		"start declined":        {declined(reverse(0)), []response{plan}, "plan", "declined"},
-		"start again":           {declined(reverse(0)), []response{already}, "plan add", ""},
-		"failback":              {reverse(0), []response{failback}, "plan", "failback.md"},
-		"throttle":              {reverse(5), []response{already}, "plan add throttle*", ""},
+		"start":                 {reverse(), []response{plan, copying}, "plan add", ""},
+		"start with risks":      {reverse(), []response{risky}, "plan", "--accept-risks r"},
+		"start accepting risks": {reverse("r"), []response{risky, copying}, "plan add", ""},
+		"start refused":         {reverse(), []response{refused}, "plan", "refusals"},
+		"start refused late":    {reverse(), []response{plan, refused}, "plan add", "refusals"},
+		"start unconfirmed":     {reverse(), []response{plan, down}, "plan add", "repeat the command"},
+		"start declined":        {declined(reverse()), []response{plan}, "plan", "declined"},
+		"start again":           {declined(reverse()), []response{already}, "plan add", ""},
+		"failback":              {reverse(), []response{failback}, "plan", "failback.md"},
 		"abort":                 {remove(""), []response{none, failed, down, removed}, found + " remove* remove*", ""},
 		"abort declined":        {declined(remove("")), []response{none, copying}, found, "declined"},
 		"abort too late":        {remove(""), []response{none, finished}, found, "cannot be aborted"},
