@@ -67,22 +67,9 @@ func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
 	return r
 }
 
-// positionOf returns the position of a topic. Its partitions decide whether it has been stopped, because the
-// coordinator may not have responded, or not have seen the latest start or stop yet.
 func positionOf(m client.MirrorStatus, t client.TopicStatus) cycle.Position {
-	p := cycle.Position{State: t.State, Facts: m.Cycle[t.Name].Facts}
-	isStopped := t.Status == protection.FailedOver
-	hasStarted := !isStopped && !p.IsFollowing() && p.State != cycle.Promoted
-	if p.State == "" || hasStarted {
-		p.State = cycle.Mirrored
-		if m.Target.Fed() {
-			p.State = cycle.Fed
-		}
-	}
-	if isStopped && p.IsFollowing() {
-		p.State = cycle.Decide(p, cycle.Stop).To
-	}
-	return p
+	facts := m.Cycle[t.Name].Facts | cycle.HasTarget.If(m.Target.Fed())
+	return cycle.Position{State: t.State, Facts: facts}.Confirm(t.Status == protection.FailedOver)
 }
 
 // addressOf returns the bootstrap servers of the cluster that has a role in m, or "" if m does not name it.

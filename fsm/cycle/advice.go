@@ -52,13 +52,19 @@ type Advice struct {
 	Next, Otherwise Step
 }
 
+// restorableMax limits the advice to restore deleted topics. Whoever has more such copies deletes topics routinely.
+const restorableMax = 10
+
 // Advise returns the first advice that applies to any topic, and the sorted names of the topics that it applies to. It
 // returns no topics if nothing is left to do but wait.
 func Advise(ps Positions) (Advice, []string) {
 	all := slices.Collect(maps.Values(ps))
 	for _, a := range advice {
-		if slices.ContainsFunc(all, a.appliesTo) {
-			return a, ps.Where(a.appliesTo)
+		if !slices.ContainsFunc(all, a.appliesTo) {
+			continue
+		}
+		if topics := ps.Where(a.appliesTo); !a.If.Has(Ordinary) || len(topics) <= restorableMax {
+			return a, topics
 		}
 	}
 	return Advice{}, nil
@@ -124,6 +130,7 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 		Step{Reverse, Always, "Otherwise, have the topics mirrored again once it is back"},
 	},
 	{from(Returned), Due, Step{Reverse, Always, "Mirror the topics again"}, retire},
+	{from(ReturnReady).with(LockedOut), Urgent, none, none}, // the risk has the steps
 	{from(ReturnReady), Due, Step{Switchover, ClientsPaused, "Stop the applications here, and move them back"}, abort},
 	{from(Returning), Due, Step{Wait, Always, "Wait until the topics are ready to switch over"}, abort},
 	{from(Mirrored, Fed, Adopting).with(Recreated), Due, replace, retire},

@@ -22,6 +22,7 @@ var factNames = map[Facts]string{
 	Ordinary:   "ordinary deletion",
 	Unlocked:   "was promoted",
 	LeftLocked: "left locked on the source",
+	LockedOut:  "applications locked out",
 	TargetDown: "target down",
 	Undoing:    "undo unfinished",
 	Untouched:  "no writes since the move", Written: "writes since the move", SomeMoved: "topics on the target",

@@ -152,6 +152,8 @@ const (
 	Unexamined
 	// Ordinary means that the topic is Deleted, and that this is no risk.
 	Ordinary
+	// LockedOut means that applications would fail where the topic is returning to, so its switchover would refuse.
+	LockedOut
 )
 
 // Has reports whether f includes all of the given facts.
@@ -173,6 +175,22 @@ type Position struct {
 
 // Positions has the positions of a mirror's topics, by name.
 type Positions map[string]Position
+
+// Confirm returns the position of a topic whose partitions say whether it has been stopped. They decide, because the
+// coordinator's report p may be missing, or older than the latest start or stop.
+func (p Position) Confirm(isStopped bool) Position {
+	hasStarted := !isStopped && !p.IsFollowing() && p.State != Promoted
+	if p.State == "" || hasStarted {
+		p.State = Mirrored
+		if p.Has(HasTarget) {
+			p.State = Fed
+		}
+	}
+	if isStopped && p.IsFollowing() {
+		p.State = Decide(p, Stop).To
+	}
+	return p
+}
 
 // NeedsSource reports whether the topic keeps its mirror from exchanging the source and the target.
 func (p Position) NeedsSource() bool {

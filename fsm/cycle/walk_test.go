@@ -144,6 +144,7 @@ func (w world) accidents() (next []world) {
 		become(s, Aborting)
 	case ReturnReady: // an interrupted switchover
 		become(SwitchingBack, 0)
+		become(s, LockedOut)
 	case FailingBack: // a switchover without --reverse
 		become(FailedBack, 0)
 	}
@@ -255,6 +256,7 @@ func requireLeadsHome(t *testing.T, start world, proven map[world]bool) {
 			w = w.run(ps, step.Command, topics...)
 		}
 		w.mirror &^= SourceDown
+		w.topics[0].Facts &^= LockedOut // the operator resolves that risk
 		for _, name := range names {
 			w = w.run(w.positions(), Wait, name)
 		}
@@ -281,6 +283,15 @@ func TestRepeatedMoveNeverMovesATopicBack(t *testing.T) {
 			twice := Decide(Position{State: once}, c).To
 			require.False(t, twice != "" && twice.Writes() == m.writes, "%s in %s", c, m.state)
 		}
+	}
+}
+
+func TestRoutineDeletionsGetNoAdvice(t *testing.T) {
+	ps := Positions{}
+	for i := range restorableMax + 1 {
+		ps[fmt.Sprint(i)] = Position{Mirrored, Deleted | Ordinary}
+		_, topics := Advise(ps)
+		require.Equal(t, i == restorableMax, len(topics) == 0)
 	}
 }
 

@@ -40,6 +40,9 @@ func (r *Report) Observer() func(topic string) cycle.Facts {
 		for _, topic := range f.Topics {
 			own[topic] |= factsOfKinds[f.Kind] | cycle.Ordinary.If(f.Kind == KindDeleted && !f.Risk)
 		}
+		for _, topic := range f.For {
+			own[topic] |= cycle.LockedOut.If(f.locksOut())
+		}
 	}
 	for _, topic := range r.Unexamined {
 		own[topic] |= cycle.Unexamined.If(shared.Has(cycle.SourceInUse))
@@ -72,11 +75,9 @@ func (r *Report) AddFixes(source string) {
 	}
 }
 
-// blocksReturn reports whether the switchover of r's return would refuse because f locks applications out.
-func (r *Report) blocksReturn(f Finding) bool {
-	locksOut := f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers || f.Kind == KindTargetProducers
-	isReturning := func(topic string) bool { return r.Cycle[topic].State == cycle.ReturnReady }
-	return f.Risk && locksOut && slices.ContainsFunc(f.For, isReturning)
+// locksOut reports whether f says that the applications of f.For would fail on the standby.
+func (f Finding) locksOut() bool {
+	return f.Risk && (f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers || f.Kind == KindTargetProducers)
 }
 
 // restartReturn returns s with the steps for a return that lacks topics, or false if the advice is not about one.
@@ -129,6 +130,11 @@ func (a adviser) isOfCycle(risk *Finding, advised []string) bool {
 // follow returns s with the steps of the cycle's advice, and with the name and the sentence that the topics' state
 // calls for.
 func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situation {
+	for i, f := range a.Report.Findings {
+		if advice.If.Has(cycle.LockedOut) && f.locksOut() && slices.Contains(f.For, topics[0]) {
+			return a.atRisk(s, &a.Report.Findings[i])
+		}
+	}
 	if name, text := a.describe(advice, topics); name != "" {
 		s.Name = name
 		s.Sentence = text

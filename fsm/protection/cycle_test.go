@@ -181,14 +181,14 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		},
 		"user that the target of a return lacks": {
 			Report{
-				Cycle:    only(cycle.ReturnReady, 0),
+				Cycle:    only(cycle.ReturnReady, cycle.LockedOut),
 				Findings: []Finding{{Kind: KindTargetUsers, Risk: true, Text: "lacks app", For: []string{"x"}}},
 			},
 			`\| check \| waive target-users`,
 		},
 		"producer that would fail after a return": {
 			Report{
-				Cycle:    only(cycle.ReturnReady, 0),
+				Cycle:    only(cycle.ReturnReady, cycle.LockedOut),
 				Findings: []Finding{{Kind: KindTargetProducers, Risk: true, Text: "low epoch", For: []string{"x"}}},
 			},
 			`\| check \| waive target-producers`,
@@ -257,4 +257,14 @@ func TestStatusNamesBothClustersIfOnlySomeTopicsWereTakenBack(t *testing.T) {
 	view := View{Source: "a:1", Report: report, States: map[string]int{messages.StateStopped.String(): 1}}
 	view.Summary.Add(messages.TopicPartition{Topic: "x"}, Partition{Level: FailedOver})
 	require.Regexp(t, "topic y on c:1.* topic x run on this cluster", view.Situation(Connection{}).Sentence)
+}
+
+func TestOnlyARiskThatLocksApplicationsOutHoldsBackTheSwitchoverOfAReturn(t *testing.T) {
+	observe := (&Report{Findings: []Finding{
+		{Kind: KindTargetUsers, Risk: true, For: []string{"x"}},
+		{Kind: KindTargetUsers, Waived: true, For: []string{"y"}},
+		{Kind: KindDamaged, Risk: true, For: []string{"y"}},
+	}}).Observer()
+	require.Equal(t, cycle.LockedOut, observe("x"))
+	require.Zero(t, observe("y"))
 }

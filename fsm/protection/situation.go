@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -89,13 +88,7 @@ func (v View) Situation(conn Connection) Situation {
 	if len(topics) == 0 && s.Otherwise == nil {
 		s.Otherwise = a.returnCreated()
 	}
-	blocker := slices.IndexFunc(v.Report.Findings, v.Report.blocksReturn)
-	if blocker >= 0 && slices.Equal(advice.From, []cycle.State{cycle.ReturnReady}) {
-		return a.atRisk(s, &v.Report.Findings[blocker])
-	}
-	// Whoever has many copies of deleted topics deletes topics routinely, and would not restore them all.
-	isRoutine := advice.If.Has(cycle.Ordinary) && len(topics) > namesShown
-	if advice.Urgency >= comesFirst && !isRoutine {
+	if advice.Urgency >= comesFirst {
 		return a.follow(s, advice, topics)
 	}
 	// The risk of a mirrored topic must not hide the way back of the others. kagami check has its own choices.
