@@ -17,6 +17,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 )
 
 const (
@@ -121,6 +122,9 @@ func (q *shareRequest) resolve(t *shareTarget, loadBy time.Time) (share.Access, 
 		t.err = messages.ErrTopicNotAuthorized
 	default:
 		t.replica, t.err = q.s.leaderReplica(topic, t.Partition, messages.NoEpoch)
+	}
+	if t.err == nil { // this also stops deliveries, whose limit would otherwise archive the unacknowledged records
+		t.err = metadata.CheckCommit(q.s.image(), topic.Name, messages.PlainCommits)
 	}
 	if t.err == nil {
 		t.state, t.err = q.s.shares.Partition(q.session, t.Ref)

@@ -15,14 +15,35 @@ type Return struct {
 	Decisions Decisions `json:"decisions,omitempty"`
 	// PlannedAt is the metadata offset of the plan, which has not seen the topics that were created later.
 	PlannedAt int64 `json:"plannedAt,omitempty"`
-	// SwitchesOver means that an operator has asked for the switchover.
+	// ReadsBack means that a switchover has asked for the comparison of the copy, and SwitchesOver that it has also
+	// asked for the move.
+	ReadsBack    bool `json:"readsBack,omitempty"`
 	SwitchesOver bool `json:"switchesOver,omitempty"`
+	// Commits says which progress of groups this cluster rejects in the topics. See [Target.Rejects].
+	Commits CommitFence `json:"commitFence,omitempty"`
 	// Fenced means that the switchover has given the topics their [TopicMove]. A removal may have taken it away again.
 	Fenced bool `json:"fenced,omitempty"`
 	// Left means that the guest has left the target, and that the [Holding] of each partition is final.
 	Left bool `json:"left,omitempty"`
 	// LeftLocked lists the topics that still reject writes on the target after a removal, in order.
 	LeftLocked []string `json:"leftLocked,omitempty"`
+}
+
+// CommitFence names a kind of progress that groups store. Each fence includes the earlier ones.
+type CommitFence int8
+
+const (
+	// PlainCommits are those outside transactions, and the acknowledgements of share groups. They are rejected before
+	// writes are, because an application may commit a job although its result has been rejected.
+	PlainCommits CommitFence = iota + 1
+	// TransactionalCommits are rejected once the open transactions have had their time to end.
+	TransactionalCommits
+)
+
+// Rejects reports whether the return t keeps groups from storing a kind of progress in its topics. Like the write
+// fence, that ends with a removal before the release.
+func (t Target) Rejects(kind CommitFence) bool {
+	return t.Return.Commits >= kind && (t.Feeds() || t.IsFenced())
 }
 
 // ReturnStep says how far a return has come, or had come when it ended.
@@ -32,7 +53,7 @@ type ReturnStep string
 const (
 	// ReturnCopying keeps the target up to date while applications write to this cluster.
 	ReturnCopying ReturnStep = "COPYING"
-	// ReturnVerifying reads the copy back, after the request for a switchover. This cluster still accepts writes.
+	// ReturnVerifying finishes the read-back, after the request for the move. This cluster still accepts writes.
 	ReturnVerifying ReturnStep = "VERIFYING"
 	// ReturnDraining rejects writes on both clusters while the last records and the group offsets are copied.
 	ReturnDraining ReturnStep = "DRAINING"
@@ -155,8 +176,9 @@ func (p TargetPartition) Holds() string {
 // ReturnChange is the part of [ChangeTarget] that applies only to a return. All fields are optional.
 type ReturnChange struct {
 	Decisions Decisions `json:",omitempty"` // added to the stored ones, unless the return is fenced
-	// SwitchOver, Fence and Leave set the corresponding fields of [Return].
-	SwitchOver, Fence, Leave bool `json:",omitempty"`
+	// These set the corresponding fields of [Return]. SwitchOver includes ReadBack, and Commits is never lowered.
+	ReadBack, SwitchOver, Fence, Leave bool        `json:",omitempty"`
+	Commits                            CommitFence `json:",omitempty"`
 	// Decided goes with Fence, and replaces [AdoptedTopic].Decided of all topics.
 	Decided    map[string]map[string]string `json:",omitempty"`
 	LeftLocked []string                     `json:",omitempty"` // goes with Leave
@@ -171,6 +193,8 @@ func (c ReturnChange) ApplyTo(t Target) Target {
 		maps.Copy(r.Decisions, c.Decisions)
 	}
 	r.SwitchesOver = r.SwitchesOver || c.SwitchOver
+	r.ReadsBack = r.ReadsBack || r.SwitchesOver || c.ReadBack
+	r.Commits = max(r.Commits, c.Commits)
 	if c.Fence {
 		r.Fenced = true
 		t.Adopted = slices.Clone(t.Adopted)

@@ -309,6 +309,8 @@ const (
 	TargetPlanUndo TargetAction = "plan-undo"
 	// TargetReclaim makes topics that have moved writable on this cluster, without what the target has accepted since.
 	TargetReclaim TargetAction = "reclaim"
+	// TargetReadBack begins the comparison of a return's copy. The applications keep running.
+	TargetReadBack TargetAction = "read-back"
 	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
 	// nothing once this cluster rejects writes to them.
 	TargetSwitchover TargetAction = "switchover"
@@ -400,6 +402,8 @@ type TargetReport struct {
 	Differences []Difference `json:"differences,omitempty"`
 	// Ready means that a return has caught up, so that a switchover would soon pause writes.
 	Ready bool `json:"ready,omitempty"`
+	// Verified means that the read-back of a return keeps up, and that a switchover would pause writes at once.
+	Verified bool `json:"verified,omitempty"`
 	// Switchover is set in the response to TargetPlanSwitchover.
 	Switchover SwitchoverPlan `json:"switchover,omitzero"`
 	// NewSettings is set if a plan or an addition has other settings or options than the target that the mirror has

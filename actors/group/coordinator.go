@@ -137,6 +137,12 @@ func (co *Coordinator) List(ctx context.Context) ([]groups.Listed, error) {
 	return lifecycle.List(ctx, co.shards, (*group.Core).List)
 }
 
+// PendingProducers returns the producers whose open transactions have offsets in the sorted topics, for the groups that
+// this node coordinates. It may name a producer more than once.
+func (co *Coordinator) PendingProducers(ctx context.Context, topics []string) ([]int64, error) {
+	return lifecycle.List(ctx, co.shards, func(c *group.Core) []int64 { return c.PendingProducers(topics) })
+}
+
 // Close stops the actors of all __consumer_offsets partitions and waits for their workers. It is
 // idempotent.
 func (co *Coordinator) Close() error { return co.shards.Close() }

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -15,6 +16,7 @@ import (
 	"kagami/messages/batch"
 	"kagami/messages/groups"
 	"kagami/messages/wire"
+	"kagami/persistence/metadata"
 )
 
 // groupShard is the actor that coordinates the groups of one __consumer_offsets partition. When the
@@ -51,7 +53,7 @@ func (s *groupShard) Receive(c actor.Context) {
 		s.Core.Loaded(s.NowMillis())
 		s.pruneDeletedTopics()
 	case lifecycle.Request[groups.Request]:
-		if err := s.checkTxn(m.Body); err != nil {
+		if err := cmp.Or(s.checkCommitFence(m.Body), s.checkTxn(m.Body)); err != nil {
 			s.Reply(m.Ticket, groups.ErrorResponse(m.Body, err))
 			return
 		}
@@ -71,6 +73,23 @@ func (s *groupShard) Receive(c actor.Context) {
 	if millis, ok := s.Core.Wake(); ok {
 		s.WakeAt(c, millis)
 	}
+}
+
+// checkCommitFence rejects a commit with an offset that a return would not copy. The check is made in the actor, so
+// that a later reading of the offsets misses no commit that has passed it.
+func (s *groupShard) checkCommitFence(req groups.Request) error {
+	commit, _ := req.(groups.Commit)
+	kind := messages.PlainCommits
+	if commit.Txn != nil {
+		kind = messages.TransactionalCommits
+	}
+	image := s.owner.topics.Load().image
+	for _, p := range commit.Positions {
+		if err := metadata.CheckCommit(image, p.Topic, kind); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *groupShard) applyEffects(e group.Effects) {

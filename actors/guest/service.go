@@ -82,6 +82,7 @@ type Store interface {
 type Groups interface {
 	List(context.Context) ([]groups.Listed, error)
 	Handle(ctx context.Context, abandoned <-chan struct{}, req groups.Request) groups.Response
+	PendingProducers(ctx context.Context, topics []string) ([]int64, error)
 }
 
 // Shares is this node's share coordinator.

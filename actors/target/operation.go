@@ -67,6 +67,7 @@ func checkAction(req messages.TargetRequest) error {
 		messages.TargetUndo:           cycle.UndoMove,
 		messages.TargetPlanUndo:       cycle.UndoMove,
 		messages.TargetReclaim:        cycle.FailOver,
+		messages.TargetReadBack:       cycle.FinishReturn,
 		messages.TargetSwitchover:     cycle.FinishReturn,
 		messages.TargetPlanSwitchover: cycle.FinishReturn,
 	}[req.Action]

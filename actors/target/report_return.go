@@ -20,6 +20,7 @@ import (
 // addCopies adds what only the feed of the return t knows to a report.
 func addCopies(report *messages.TargetReport, status feed.ReturnStatus, seen observations, t *metadata.Target) {
 	report.Ready = status.Ready
+	report.Verified = status.Verified
 	if seen.doubt != "" && t.Feeds() && t.Step() == messages.ReturnCopying {
 		report.Ready = false
 		report.Problem = cmp.Or(report.Problem, seen.doubt)

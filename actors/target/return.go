@@ -25,6 +25,7 @@ import (
 // The requests that nodes send each other to end the writes to the topics of a return.
 const (
 	settleCall    guest.LeaderCall[settleRequest, settled]           = "target.settle"
+	pendingCall   bus.Method[guest.AfterMetadata[[]string], []int64] = "target.pending-producers"
 	abortTxnsCall bus.Method[guest.AfterMetadata[[]int64], struct{}] = "target.abort-transactions"
 )
 
@@ -68,6 +69,8 @@ func transitionOf(action feed.Action) string {
 			return "restored"
 		case c.Return != nil && c.Return.Fence:
 			return "fence"
+		case c.Return != nil && c.Return.Commits != 0:
+			return "commits"
 		case c.Return != nil && c.Return.Leave:
 			return "leave"
 		case c.Return != nil:
@@ -135,7 +138,12 @@ func (r *run) settleLogs(ctx context.Context, a *feed.SettleLogs) error {
 		a.Ends[a.Partitions[i]] = res.Value.End
 		a.Open = append(a.Open, res.Value.OpenProducers...)
 	}
-	return nil
+
+	// The markers of a transaction reach its partitions in any order, and it need not have records in these.
+	topics := guest.Names(r.node.Store.Image().TopicsOf(r.stored()))
+	pending, err := guest.OnCoordinators(ctx, r.node, pendingCall, messages.ConsumerOffsetsTopic, topics)
+	a.Open = slices.Compact(slices.Sorted(slices.Values(slices.Concat(append(pending, a.Open)...))))
+	return err
 }
 
 // settleRequest asks for the log end and the open transactions of a local partition that rejects

@@ -101,7 +101,7 @@ func (r *run) planGroups(
 	}
 	if active := activeNames(both.Local); len(active) > 0 {
 		notes = append(notes, "these groups still had members on Kagami, and will read again on the target what they "+
-			"have consumed since: "+messages.ShortList(active))
+			"have consumed since their last accepted commit: "+messages.ShortList(active))
 	}
 
 	if len(kept) > 0 {

@@ -99,6 +99,7 @@ func New(ctx context.Context, c Config) (*Service, error) {
 		settleCall.Route(guest.AsLeader(s.node, settle)),
 		sourceKindCall.Route(s.localSourceKind),
 		outageCall.Route(s.localOutage),
+		pendingCall.Route(guest.WhenApplied(s.node, s.node.Groups.PendingProducers)),
 		abortTxnsCall.Route(guest.WhenApplied(s.node, s.abortTransactions)),
 		writtenCall.Route(guest.AsLeader(s.node, isWritten)),
 		hostStartsCall.Route(s.localHostStarts),
@@ -243,7 +244,7 @@ func (s *Service) Handle(
 	}
 
 	t := image.Target(req.Mirror)
-	isReturn := req.Return || req.Action == messages.TargetSwitchover || req.Action == messages.TargetPlanSwitchover
+	isReturn := req.Return || advancesReturn(req.Action) || req.Action == messages.TargetPlanSwitchover
 	if isReturn || (t == nil && req.Action == messages.TargetReclaim) {
 		t = image.Return(req.Mirror)
 	}
@@ -268,19 +269,24 @@ func (s *Service) Handle(
 	return s.reportOf(ctx, t.Target), nil
 }
 
+func advancesReturn(action messages.TargetAction) bool {
+	return action == messages.TargetReadBack || action == messages.TargetSwitchover
+}
+
 // commandFor returns the command that carries out a request, or nil if nothing has to change.
 func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Command, error) {
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID}
 	switch remove := req.Action == messages.TargetRemove; {
 	case req.Action == messages.TargetReclaim:
 		return messages.ReclaimTopics{Mirror: t.Mirror, Topics: req.Topics}, nil
-	case req.Action == messages.TargetSwitchover && t.IsFenced():
+	case advancesReturn(req.Action) && t.IsFenced():
 		return nil, nil //nolint:nilnil // nothing has to change
-	case req.Action == messages.TargetSwitchover && !t.Feeds():
+	case advancesReturn(req.Action) && !t.Feeds():
 		return nil, fmt.Errorf("%w: the return was removed; start a new one with kagami reverse",
 			messages.ErrInvalidRequest)
-	case req.Action == messages.TargetSwitchover:
-		change.Return = &messages.ReturnChange{SwitchOver: true, Decisions: req.Decisions}
+	case advancesReturn(req.Action):
+		change.Return = &messages.ReturnChange{ReadBack: true, SwitchOver: req.Action == messages.TargetSwitchover}
+		change.Return.Decisions = req.Decisions
 	case remove && req.Force && !t.Phase.Ended():
 		change.Phase = messages.TargetRemoved
 		change.Abandon = true

@@ -94,23 +94,38 @@ func (a *activity) observe(state sourceState, now time.Time, quiet time.Duration
 	return slices.Sorted(maps.Keys(a.changed))
 }
 
+// findClients reads the source's state, and describes the clients that still use the sorted topics there. name is what
+// the operator calls that cluster.
+func (s *switchover) findClients(
+	ctx context.Context, topics []string, watch *activity, name string,
+) (state sourceState, clients []string, err error) {
+	if state, err = s.readSource(ctx, topics); err != nil {
+		return state, nil, err
+	}
+	for _, group := range state.active {
+		clients = append(clients, "group "+group+" has members on "+name)
+	}
+	clients = append(clients, watch.observe(state, s.clock.Now(), s.quiet)...)
+	for _, group := range state.inTxn {
+		clients = append(clients, "an open transaction has offsets of group "+group)
+	}
+	for _, tp := range slices.SortedFunc(maps.Keys(state.ends), messages.TopicPartition.Compare) {
+		if state.stable[tp] < state.ends[tp] {
+			clients = append(clients, describeOpenTransaction(tp, state.stable[tp], name))
+		}
+	}
+	return state, clients, nil
+}
+
 // findBlockers reads the source's state and describes everything that stopping the mirror now would
 // lose or interrupt. Active producers and consumers are listed first, because the operator has to
 // stop them.
 func (s *switchover) findBlockers(
 	ctx context.Context, m client.MirrorStatus, watch *activity,
 ) (sourceState, []string, error) {
-	state, err := s.readSource(ctx, mirroredTopics(m))
+	state, blockers, err := s.findClients(ctx, mirroredTopics(m), watch, "the source")
 	if err != nil {
 		return state, nil, err
-	}
-	var blockers []string
-	for _, group := range state.active {
-		blockers = append(blockers, "group "+group+" has members on the source")
-	}
-	blockers = append(blockers, watch.observe(state, s.clock.Now(), s.quiet)...)
-	for _, group := range state.inTxn {
-		blockers = append(blockers, "an open transaction has offsets of group "+group)
 	}
 	var behind []string
 	mirrored := map[messages.TopicPartition]bool{}
@@ -119,9 +134,7 @@ func (s *switchover) findBlockers(
 		end, onSource := state.ends[tp]
 		mirrored[tp] = true
 		switch _, wanted := slices.BinarySearch(state.topics, p.Topic); {
-		case !wanted:
-		case state.stable[tp] < end:
-			blockers = append(blockers, describeOpenTransaction(tp, state.stable[tp]))
+		case !wanted, state.stable[tp] < end:
 		case p.State != messages.StateMirroring.String():
 			behind = append(behind, describeState(p))
 		case !onSource:
@@ -476,7 +489,7 @@ func (s *switchover) readEnds(ctx context.Context, topics []string) (ends, stabl
 	return ends, stable, nil
 }
 
-func describeOpenTransaction(tp messages.TopicPartition, firstOffset int64) string {
+func describeOpenTransaction(tp messages.TopicPartition, firstOffset int64, cluster string) string {
 	return fmt.Sprintf("%s has an open transaction from offset %d; if it does not end, run kagami transaction list "+
-		"%s on the source", tp, firstOffset, tp.Topic)
+		"%s on %s", tp, firstOffset, tp.Topic, cluster)
 }

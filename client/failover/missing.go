@@ -55,7 +55,7 @@ func (s *switchover) readMissing(
 	for tp, end := range ends {
 		if stable[tp] < end && missing[tp.Topic] <= 0 {
 			missing[tp.Topic] = -1
-			undecided = append(undecided, describeOpenTransaction(tp, stable[tp]))
+			undecided = append(undecided, describeOpenTransaction(tp, stable[tp], "the source"))
 		}
 	}
 	slices.Sort(undecided)

@@ -48,13 +48,46 @@ type returnCluster interface {
 }
 
 // returnSwitchover moves the topics of a return from this cluster to Apache Kafka. The cluster does the work, so this
-// only sends the request and follows it.
+// only waits for the clients, sends the requests and follows them.
 type returnSwitchover struct {
 	Options
-	cluster   returnCluster
-	clock     clock.Clock
-	status    client.MirrorStatus
-	decisions messages.Decisions
+	cluster     returnCluster
+	clock       clock.Clock
+	status      client.MirrorStatus
+	decisions   messages.Decisions
+	quiet       time.Duration
+	findClients clientFinder
+	watch       activity
+}
+
+// clientFinder describes the clients that use the sorted topics on this cluster.
+type clientFinder func(ctx context.Context, topics []string, watch *activity) ([]string, error)
+
+// watchOwnClients applies the rule of any switchover to this cluster, which is the source of a return.
+func (op *operation) watchOwnClients(ctx context.Context, quiet time.Duration) (clientFinder, error) {
+	configs, err := op.dst.MirrorConfigs(ctx, op.Mirror)
+	if err != nil {
+		return nil, explainDenial(err)
+	}
+	s := &switchover{operation: op, src: op.dst.Kgo(), quiet: quiet}
+	s.copiesGroup, err = groupFilter(configs)
+	return func(ctx context.Context, topics []string, watch *activity) ([]string, error) {
+		_, clients, err := s.findClients(ctx, topics, watch, "Kagami")
+		return clients, err
+	}, err
+}
+
+// listClients describes the clients that use the topics of r. It fails only if waiting cannot help.
+func (s *returnSwitchover) listClients(ctx context.Context, r messages.TargetReport) ([]string, error) {
+	var topics []string
+	for _, t := range r.Topics {
+		topics = append(topics, t.Name)
+	}
+	clients, err := s.findClients(ctx, topics, &s.watch)
+	if err != nil && !isPermanent(err) {
+		return []string{err.Error()}, nil
+	}
+	return clients, explainDenial(err)
 }
 
 func (s *returnSwitchover) send(ctx context.Context, action messages.TargetAction) (messages.TargetReport, error) {
@@ -137,7 +170,19 @@ func (s *returnSwitchover) preview(ctx context.Context) (*Rehearsal, error) {
 	}
 	rehearsal.WaitsFor = append(rehearsal.WaitsFor, r.Switchover.WaitsFor...)
 	rehearsal.Topics = s.status.Return.Topics
-	return rehearsal, nil
+	if r.Step() != messages.ReturnCopying {
+		return rehearsal, nil
+	}
+	if _, err := s.listClients(ctx, r); err != nil {
+		return nil, err
+	}
+	s.Progress(Event{Notice, fmt.Sprintf("Watching Kagami's clients for %s.", s.quiet), -1})
+	if s.clock.Sleep(ctx, s.quiet) != nil {
+		return nil, context.Cause(ctx)
+	}
+	clients, err := s.listClients(ctx, r)
+	rehearsal.WaitsFor = append(clients, rehearsal.WaitsFor...)
+	return rehearsal, err
 }
 
 func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
@@ -149,6 +194,9 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	report := &Report{Mirror: s.Mirror, Target: r.Address, Repeated: r.Phase.Ended()}
+	if r, err = s.drain(ctx, r); err != nil {
+		return nil, err
+	}
 	r, writableAt, err := s.await(ctx, r)
 	if err != nil {
 		return nil, err
@@ -166,54 +214,116 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 	return report, nil
 }
 
-// await requests the switchover, and returns the report of the finished return. It also returns when this cluster last
+// drain has the copy read back, and waits until that keeps up and the clients have stopped. r is the result of a plan.
+// An earlier request for the move would stay pending, and pause writes at an unexpected time.
+func (s *returnSwitchover) drain(ctx context.Context, r messages.TargetReport) (messages.TargetReport, error) {
+	var readsBack bool
+	var blockers []string
+	var failure error // of the latest request
+	for isPlan := true; r.Step() == messages.ReturnCopying; {
+		if err := checkReturn(r); err != nil {
+			return r, err
+		}
+		clients, err := s.listClients(ctx, r)
+		if err != nil {
+			return r, err
+		}
+		if len(clients) == 0 && s.watch.quietFor < s.quiet {
+			clients = []string{fmt.Sprintf("Kagami has not yet been idle for %s", s.quiet)}
+		}
+
+		// Each request follows a new plan, because the clusters may have changed during the wait.
+		isVerified := readsBack && r.Ready && r.Verified && failure == nil
+		action := messages.TargetStatus
+		switch isIdle := isVerified && len(clients) == 0; {
+		case isIdle && isPlan:
+			return r, nil
+		case !readsBack && r.Ready && isPlan:
+			action = messages.TargetReadBack
+		case isIdle, !readsBack && r.Ready:
+			action = messages.TargetPlanSwitchover
+		}
+
+		event := describeReturn(r, failure)
+		if isVerified && len(clients) > 0 {
+			event = Event{Blocked, "Waiting: " + escape.OneLine(clients[0]), -1}
+		} else {
+			clients = append(clients, event.Text)
+		}
+		if ctx.Err() == nil || blockers == nil {
+			blockers = clients
+		}
+		s.Progress(event)
+		if s.clock.Sleep(ctx, pollInterval) != nil {
+			return r, newError(ErrNotDrained, blockers, "%w, and the return keeps copying. %s Still waiting for:%s",
+				context.Cause(ctx), DescribeWrites(r.Target), bulletList(blockers))
+		}
+
+		var isNew bool
+		if isNew, failure = s.refresh(ctx, &r, action); isFatal(failure) {
+			return r, failure
+		}
+		isPlan = isNew && action == messages.TargetPlanSwitchover
+		readsBack = readsBack || (isNew && action == messages.TargetReadBack)
+		if !readsBack && !isPlan { // the cluster has not applied s.decisions to them
+			r.Differences = nil
+		}
+	}
+	return r, nil
+}
+
+// refresh sends a request, and replaces r unless it fails or a node that is behind still reports the previous return.
+func (s *returnSwitchover) refresh(
+	ctx context.Context, r *messages.TargetReport, action messages.TargetAction,
+) (isNew bool, _ error) {
+	switch latest, err := s.send(ctx, action); {
+	case err != nil && ctx.Err() != nil && action != messages.TargetSwitchover:
+	case err != nil:
+		return false, err
+	case latest.ID == r.ID:
+		*r = latest
+		return true, nil
+	case !latest.Phase.Ended():
+		return false, errors.New("the return has ended, and another one has started; see kagami status")
+	}
+	return false, nil
+}
+
+// isFatal reports whether repeating a request about a return cannot help. err may be nil.
+func isFatal(err error) bool {
+	return err != nil && !client.IsTransient(err) && !errors.Is(err, kerr.ResourceNotFound)
+}
+
+// await requests the move, and returns the report of the finished return. It also returns when this cluster last
 // accepted writes for certain, or zero if that was before the call.
 func (s *returnSwitchover) await(
 	ctx context.Context, r messages.TargetReport,
 ) (messages.TargetReport, time.Time, error) {
 	var writableAt time.Time
-	var requested bool
-	isPlan := true    // r is the response to TargetPlanSwitchover
-	var failure error // of the latest request
-	for readAt := s.clock.Now(); r.Phase != messages.TargetFinished; {
+	action := messages.TargetSwitchover
+	for r.Phase != messages.TargetFinished {
 		if err := checkReturn(r); err != nil {
 			return r, writableAt, err
 		}
-		if !isFenced(r.Phase, r.Step()) {
-			writableAt = readAt
+		sentAt := s.clock.Now()
+		if writableAt.IsZero() && !isFenced(r.Phase, r.Step()) {
+			writableAt = sentAt
+		}
+		isNew, failure := s.refresh(ctx, &r, action)
+		switch {
+		case isFatal(failure):
+			return r, writableAt, failure
+		case r.Phase.Ended():
+			continue
+		case isNew && !isFenced(r.Phase, r.Step()):
+			writableAt = sentAt
+		}
+		if isNew {
+			action = messages.TargetStatus
 		}
 		s.Progress(describeReturn(r, failure))
 		if s.clock.Sleep(ctx, pollInterval) != nil {
 			return r, writableAt, explainReturnTimeout(r, context.Cause(ctx), failure)
-		}
-		// A request before the target has caught up would stay pending, and pause writes at an unexpected time.
-		action := messages.TargetStatus
-		switch {
-		case requested:
-		case r.Step() == messages.ReturnVerifying, r.Ready && isPlan:
-			action = messages.TargetSwitchover
-		case r.Ready: // the clusters may have changed during the wait
-			action = messages.TargetPlanSwitchover
-		}
-		sentAt := s.clock.Now()
-		switch latest, err := s.send(ctx, action); {
-		case err == nil && latest.ID == r.ID:
-			r = latest
-			readAt = sentAt
-			failure = nil
-			requested = requested || action == messages.TargetSwitchover
-			isPlan = action == messages.TargetPlanSwitchover
-			if !requested && !isPlan { // the cluster has not applied s.decisions to them
-				r.Differences = nil
-			}
-		case err == nil && !latest.Phase.Ended():
-			return r, writableAt, errors.New("the return has ended, and another one has started; see kagami status")
-		case err == nil: // a node that is behind still reports the previous return
-		case ctx.Err() != nil && action != messages.TargetSwitchover:
-		case client.IsTransient(err), errors.Is(err, kerr.ResourceNotFound):
-			failure = err
-		default:
-			return r, writableAt, err
 		}
 	}
 	return r, writableAt, nil
@@ -225,10 +335,7 @@ func explainReturnTimeout(r messages.TargetReport, cause, failure error) error {
 	case failure != nil:
 		return newError(ErrStopPending, waiting, "%w; the current state is unknown, and writes may be paused (%w). "+
 			"A switchover continues while Kagami runs, so repeat the command", cause, failure)
-	case r.Step() == messages.ReturnCopying:
-		return newError(ErrNotDrained, waiting, "%w, and the return keeps copying. %s%s",
-			cause, DescribeWrites(r.Target), bulletList(waiting))
-	case r.Step() == messages.ReturnVerifying:
+	case !isFenced(r.Phase, r.Step()):
 		return newError(ErrStopPending, waiting, "%w; the switchover continues on the cluster.%s\nKagami will reject "+
 			"writes as soon as the copy is verified. Repeat the command to keep waiting. To abort instead, run: %s",
 			cause, bulletList(waiting), abortCommand(r))
@@ -261,6 +368,8 @@ func describeReturn(r messages.TargetReport, failure error) Event {
 		return Event{Blocked, "Waiting: " + escape.OneLine(problem), -1}
 	case r.Step() == messages.ReturnCopying && left > 0:
 		return Event{Copying, returnActivities[r.Step()], left}
+	case r.Step() == messages.ReturnCopying && r.Return.ReadsBack:
+		return Event{Blocked, returnActivities[messages.ReturnVerifying], -1}
 	}
 	return Event{Blocked, returnActivities[r.Step()], -1}
 }

@@ -21,6 +21,18 @@ import (
 // scriptedReturn reports its states in order, and then repeats the last one.
 type scriptedReturn struct {
 	states, actions []string
+	state           string // the last one reported
+}
+
+func (s *scriptedReturn) findClients(_ context.Context, _ []string, watch *activity) ([]string, error) {
+	state := sourceState{
+		readAt: time.Now(),
+		ends:   offsets{{Topic: "t"}: watch.last.ends[messages.TopicPartition{Topic: "t"}]},
+	}
+	if s.state == "used" {
+		state.ends[messages.TopicPartition{Topic: "t"}]++
+	}
+	return watch.observe(state, time.Now(), pollInterval), nil
 }
 
 func (s *scriptedReturn) AuthorizeCluster(context.Context, ...messages.ACLOperation) error {
@@ -37,6 +49,8 @@ func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (
 	r.Return = &messages.Return{SwitchesOver: state == "verifying", Fenced: state == "draining"}
 	r.Partitions = []messages.TargetProgress{{Topic: "t", Failed: state == "failed"}}
 	r.Ready = state != "copying"
+	r.Verified = r.Ready && state != "reading"
+	s.state = state
 	switch state {
 	case "down":
 		return r, io.EOF
@@ -64,10 +78,16 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		pausedMillis             *int64
 	}{
 		{
-			"copying decided ready down verifying draining previous finished", "plan status plan switchover status",
-			"", new(int64(750)),
+			"copying decided ready reading ready ready down verifying draining previous finished",
+			"plan status plan read-back status plan switchover status", "", new(int64(750)),
 		},
-		{"decided verifying finished", "plan switchover status", "", new(int64(250))},
+		{"decided ready ready verifying finished", "plan read-back plan switchover status", "", new(int64(250))},
+		{
+			"ready used ready used ready ready finished", "plan read-back status plan status plan switchover",
+			"", new(int64(0)),
+		},
+		{states: "used", actions: "plan read-back status", wantErr: "waiting for:\n  a producer is writing to topic t"},
+		{states: "reading", actions: "plan read-back status", wantErr: "keeps copying"},
 		{states: "finished", actions: "plan"},
 		{states: "forbidden", wantErr: "may not move the topics"},
 		{states: "declined", actions: "plan", wantErr: "declined"},
@@ -76,8 +96,8 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		{states: "copying ready late", actions: "plan status plan", wantErr: "new is late"},
 		{states: "undecided", actions: "plan", wantErr: "t/undecided"},
 		{states: "copying failed", actions: "plan status", wantErr: "kagami target remove --target a:9092"},
-		{states: "ready down", actions: "plan switchover", wantErr: "writes may be paused"},
-		{states: "ready aborted", actions: "plan switchover", wantErr: "was aborted"},
+		{states: "ready ready ready down", actions: "plan read-back plan switchover", wantErr: "writes may be paused"},
+		{states: "ready aborted", actions: "plan read-back", wantErr: "was aborted"},
 		{states: "verifying", actions: "plan switchover status", wantErr: "as soon as the copy is verified"},
 		{states: "draining", actions: "plan switchover status", wantErr: "Writes are paused on both clusters."},
 	} {
@@ -86,6 +106,8 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 			s := returnSwitchover{
 				cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami},
 			}
+			s.findClients = script.findClients
+			s.quiet = pollInterval
 			s.status.Return = &protection.Return{}
 			s.Progress = func(Event) {}
 			s.Confirm = func(Plan) error { return map[string]error{"declined": errors.New("declined")}[tc.states] }

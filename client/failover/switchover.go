@@ -74,8 +74,9 @@ type switchover struct {
 // waits until the source is idle and the copy is complete, and then stops mirroring. If it gives up
 // before the stop, it lifts the write fence and the mirror keeps running.
 //
-// If the topics are those of a return, it moves them from this cluster to Apache Kafka instead. Once that has caught
-// up, the cluster does so by itself, and continues if ctx ends. That needs ALTER on the cluster.
+// If the topics are those of a return, it moves them from this cluster to Apache Kafka instead. Once the copy is
+// verified and this cluster's clients are idle, the cluster does so by itself, and continues if ctx ends. That needs
+// ALTER on the cluster.
 //
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
 // such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
@@ -162,8 +163,10 @@ func chooseDirection(
 		clock:     op.clock,
 		status:    op.selected,
 		decisions: o.Decisions,
+		quiet:     o.Quiet,
 	}
-	return op, &back, nil
+	back.findClients, err = op.watchOwnClients(ctx, o.Quiet)
+	return op, &back, err
 }
 
 // beginSwitchover connects to the source. The caller must close that client.

@@ -234,8 +234,9 @@ and group offsets have been copied. Then make the topics writable, and check tha
 A Kagami source is first made to reject writes. On a timeout or an interrupt before the topics are stopped, that
 fence is lifted and the mirror keeps running. The command can be repeated at any point.
 
-If the topics are returning from Kagami to Apache Kafka, Kagami verifies the copy, rejects writes, copies the last
-records and the group offsets, and unlocks the topics there. That continues after a timeout or an interrupt.`,
+If the topics are returning from Kagami to Apache Kafka, the command has the copy verified, and waits for Kagami's
+clients. Kagami then rejects commits and writes, copies the rest, and unlocks the topics there. That last part continues
+after a timeout or an interrupt.`,
 		Example: "  kagami switchover --dry-run\n  kagami switchover --mirror dr --topics 'orders.*' --reverse --yes",
 	}
 	var o failover.SwitchoverOptions
@@ -311,8 +312,8 @@ func confirmSwitchover(cmd *cobra.Command, p failover.Plan, confirm func(string)
 	topics := plural.Count(len(p.Topics), "topic")
 	them := plural.Word(len(p.Topics), "it", "them")
 	if p.Return {
-		return confirm(fmt.Sprintf("Reject writes to %s on Kagami and make %s writable on %s?",
-			topics, them, escape.OneLine(p.Status.Return.Address)))
+		return confirm(fmt.Sprintf("Move %s from Kagami to %s once the clients have stopped?",
+			topics, escape.OneLine(p.Status.Return.Address)))
 	}
 	return confirm(fmt.Sprintf(question, topics, p.Status.Source, destination(p.Status, "to"), them))
 }
@@ -343,9 +344,6 @@ func rehearseSwitchover(
 		plural.Count(len(r.Topics), "topic"), r.Mirror, where)
 	if r.FenceSource {
 		printf(w, "It would first make the source reject writes.\n")
-	}
-	if r.Return {
-		printf(w, "It would first make Kagami reject writes, without waiting for its clients.\n")
 	}
 	list := func(title, noun string, items []string) {
 		shown, more := screen.First(items, showsAll(cmd))

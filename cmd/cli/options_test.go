@@ -177,7 +177,7 @@ func TestEveryOperationAppliesOrRefusesEveryOption(t *testing.T) {
 		}},
 		"returning": {stage.startReturn, []row{
 			{cycle.AdjustReturn, "reverse --dry-run", feed + "topics keep-kagami keep-target"},
-			{cycle.FinishReturn, "switchover --dry-run", "topics to keep-kagami keep-target"},
+			{cycle.FinishReturn, "switchover --dry-run", "topics to quiet-period keep-kagami keep-target"},
 		}},
 		"returned": {stage.finishReturn, []row{{cycle.MirrorAgain, "reverse --dry-run", "topics no-target"}}},
 		"fed": {stage.addTarget, []row{

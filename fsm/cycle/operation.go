@@ -108,7 +108,8 @@ var (
 		Options: []Option{OptionTopics, OptionTo, OptionQuietPeriod, OptionSourceConfig, OptionReverse},
 	}
 	FinishReturn = &Operation{
-		Command: Switchover, Does: "finishes a return", Options: options(decisions, OptionTopics, OptionTo),
+		Command: Switchover, Does: "finishes a return",
+		Options: options(decisions, OptionTopics, OptionTo, OptionQuietPeriod),
 	}
 )
 

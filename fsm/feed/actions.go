@@ -291,7 +291,7 @@ type SettleLogs struct {
 	Earlier    map[messages.TopicPartition]int64
 
 	Ends map[messages.TopicPartition]int64
-	Open []int64 // the producers with an open transaction
+	Open []int64 // the producers whose open transactions have records or group offsets in the partitions
 	Outcome
 }
 

@@ -19,6 +19,8 @@ const (
 	// The clusters are compared every checkInterval, and every switchCheckInterval while a switchover waits.
 	checkInterval       = 10 * time.Second
 	switchCheckInterval = time.Second
+	// sendGrace is how long the results of a committed job may take to arrive once this cluster rejects commits.
+	sendGrace = time.Second
 	// commitGrace is how long an open transaction may take to commit once this cluster rejects writes.
 	commitGrace = time.Second
 )
@@ -32,9 +34,12 @@ type returning struct {
 	checkedAt       time.Time
 	checkedRevision int
 
+	frozenAt time.Time // when all group coordinators were first known to reject plain commits, or zero
+
+	settled   bool      // no transaction was open at some time since the write fence
 	openSince time.Time // since when transactions have been open despite the write fence, or zero
 	open      []int64   // their producers
-	// ends has the final offsets. It is nil until no transaction is open.
+	// ends has the final offsets. It is nil until no transaction is open, and none can get offsets.
 	ends map[messages.TopicPartition]int64
 	// groups is set once the target has the final group offsets, and confirmed if the logs were unchanged after that.
 	groups    *CopyGroups
@@ -50,6 +55,8 @@ type returning struct {
 type ReturnStatus struct {
 	// Ready means that the target has caught up. Failed means that the return cannot finish.
 	Ready, Failed bool
+	// Verified means that the read-back keeps up, and that nothing else would delay the write fence.
+	Verified bool
 	// Copies is nil while the target cannot be observed.
 	Copies map[messages.TopicPartition]Copy `json:"-"`
 }
@@ -119,11 +126,11 @@ func (p *returnPass) lastCheck() *CheckReturn {
 func (p *returnPass) checkReturn() {
 	r := &p.returning
 	last := p.lastCheck()
-	a := &CheckReturn{Groups: p.Stored.Return.SwitchesOver}
+	a := &CheckReturn{Groups: p.Stored.Return.ReadsBack}
 	if last != nil {
 		p.note("", last.Err)
 		interval := checkInterval
-		if a.Groups || last.Err != nil {
+		if p.Stored.Return.SwitchesOver || last.Err != nil {
 			interval = switchCheckInterval
 		}
 		if p.Now.Sub(r.checkedAt) < interval {
@@ -141,7 +148,18 @@ func (p *returnPass) checkReturn() {
 	}
 }
 
-// fenceWrites makes this cluster reject writes, once the verification has nearly caught up.
+// isVerified returns [ReturnStatus].Verified.
+func (p *returnPass) isVerified() bool {
+	last := p.lastCheck()
+	hasPassed := last != nil && last.Err == nil && len(last.Undecided) == 0
+	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
+	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
+	return hasPassed && hasRaisedEpochs && p.allCopies(isReady)
+}
+
+// fenceWrites makes this cluster reject plain commits and then writes, once the verification has nearly caught up.
+// Nodes apply a change at different times, so one change for both would let a node accept the commit of a job whose
+// result another node has rejected.
 func (p *returnPass) fenceWrites() {
 	last := p.lastCheck()
 	if last == nil || !p.Stored.Return.SwitchesOver {
@@ -152,10 +170,19 @@ func (p *returnPass) fenceWrites() {
 		return
 	}
 
-	hasPassed := last.Err == nil && p.Now.Sub(p.returning.checkedAt) <= switchCheckInterval
-	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
-	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
-	if !hasPassed || !hasRaisedEpochs || !p.allCopies(isReady) {
+	r := &p.returning
+	if !p.isVerified() || p.Now.Sub(r.checkedAt) > switchCheckInterval {
+		return
+	}
+	if !p.Stored.Rejects(messages.PlainCommits) {
+		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Commits: messages.PlainCommits}})
+		return
+	}
+
+	// A node responds only once it has applied the stored state. The check has asked the group coordinators, and the
+	// reading of the logs asks the leaders, which serve the share groups.
+	r.frozenAt = cmp.Or(r.frozenAt, p.Now)
+	if p.logs.Began.Sub(r.frozenAt) < sendGrace {
 		return
 	}
 
@@ -214,25 +241,34 @@ func (p *returnPass) sortedPartitions() []messages.TopicPartition {
 	return slices.SortedFunc(maps.Keys(p.copies), messages.TopicPartition.Compare)
 }
 
-// endTransactions finds the final offsets. It aborts the transactions that have not ended within commitGrace.
+// endTransactions finds the final offsets. It aborts the transactions that have not ended within commitGrace. Others
+// may still commit group offsets without any record, so it then has those rejected, and looks once more.
 func (p *returnPass) endTransactions() {
 	r := &p.returning
 	if len(r.open) > 0 {
 		p.note("", fmt.Errorf("the transactions of producers %v are still open on this cluster", r.open))
+	}
+	isOverdue := len(r.open) > 0 && p.Now.Sub(r.openSince) >= commitGrace
+	isFinal := p.Stored.Rejects(messages.TransactionalCommits)
+	if !isFinal && (r.settled || isOverdue) {
+		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Commits: messages.TransactionalCommits}})
+		return
 	}
 	if !p.isFree(laneGroups) {
 		return
 	}
 
 	a := &SettleLogs{Partitions: p.sortedPartitions()}
-	if p.Now.Sub(r.openSince) >= commitGrace {
+	if isOverdue {
 		a.Abort = r.open
 	}
 	p.start(laneGroups, a, func(now time.Time) {
 		switch {
 		case a.Err != nil:
-		case len(a.Open) == 0:
+		case len(a.Open) == 0 && isFinal:
 			r.ends = a.Ends
+		case len(a.Open) == 0:
+			r.settled = true
 		default:
 			r.open = a.Open
 			r.openSince = cmp.Or(r.openSince, now)
@@ -275,6 +311,7 @@ func (p *returnPass) describeReturn() (s Status) {
 	}
 
 	s.Return.Ready = p.Now.Sub(p.returning.caughtUpAt) <= readyWithin && !p.epochs.awaited
+	s.Return.Verified = p.isVerified()
 	s.Findings = p.epochs.findings
 	for _, f := range report.describeGuest() {
 		s.Problem = cmp.Or(s.Problem, f.Text)

@@ -83,7 +83,7 @@ func (p *returnPass) passLogStarts() {
 
 // verifyAll reads all partitions back in turn, once the switchover has been requested.
 func (p *returnPass) verifyAll() {
-	if !p.Stored.Return.SwitchesOver {
+	if !p.Stored.Return.ReadsBack {
 		return
 	}
 
@@ -192,7 +192,7 @@ func (p *returnPass) describeCopy(t topic, tp messages.TopicPartition, isSafe bo
 		return c
 	}
 	c.Copied = copied
-	if !p.Stored.Return.SwitchesOver {
+	if !p.Stored.Return.ReadsBack {
 		return c
 	}
 

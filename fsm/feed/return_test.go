@@ -143,6 +143,33 @@ func TestReturnIsNotReadyWhileTheTargetFallsBehind(t *testing.T) {
 	require.False(t, s.decision.Status.Return.Ready)
 }
 
+func TestReadBackAloneRejectsNothing(t *testing.T) {
+	s := readyReturn(t)
+	require.False(t, s.decision.Status.Return.Verified)
+	require.NoError(t, s.store(messages.ChangeTarget{Return: &messages.ReturnChange{ReadBack: true}}))
+	s.await("verified", func() bool { return s.decision.Status.Return.Verified })
+	s.run(time.Minute)
+	require.Equal(t, messages.ReturnCopying, s.stored.Step())
+	require.False(t, s.stored.Rejects(messages.PlainCommits))
+}
+
+func TestResultsOfCommittedJobsMayArriveBeforeTheWriteFence(t *testing.T) {
+	for _, restarts := range []bool{false, true} {
+		s := readyReturn(t)
+		s.switchOver()
+		s.await("commits are rejected", func() bool { return s.stored.Rejects(messages.PlainCommits) })
+		if restarts {
+			s.crash()
+			s.restart()
+		}
+		s.run(sendGrace)
+		require.False(t, s.stored.IsFenced())
+		s.awaitStep(messages.ReturnDraining)
+		s.removeReturn()
+		require.False(t, s.stored.Rejects(messages.PlainCommits))
+	}
+}
+
 func TestOpenTransactionMayCommitBeforeItIsAborted(t *testing.T) {
 	s := readyReturn(t)
 	s.returning.inTransaction = true
@@ -150,6 +177,7 @@ func TestOpenTransactionMayCommitBeforeItIsAborted(t *testing.T) {
 	s.awaitStep(messages.ReturnDraining)
 	s.run(commitGrace)
 	require.True(t, s.returning.inTransaction)
+	require.False(t, s.stored.Rejects(messages.TransactionalCommits))
 	s.endReturn()
 }
 

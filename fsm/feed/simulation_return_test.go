@@ -15,10 +15,11 @@ const openProducer = 7
 
 type returnModel struct {
 	// inTransaction means that a transaction is open in results. Its marker is a further record.
-	inTransaction bool
-	undecided     []messages.Difference
-	readBack      []string // the values
-	hasACLs       bool
+	inTransaction     bool
+	hasPendingOffsets bool
+	undecided         []messages.Difference
+	readBack          []string // the values
+	hasACLs           bool
 }
 
 // returningTo returns a simulation in which a return has just locked topics that have records of their own. It also has
@@ -70,9 +71,11 @@ func (s *simulation) endTransaction() {
 }
 
 func (s *simulation) settleLogs(a *SettleLogs) {
-	if s.returning.inTransaction {
+	if s.returning.inTransaction || s.returning.hasPendingOffsets {
 		a.Open = []int64{openProducer}
 	}
+	// Another transaction begins as soon as it may, and has only offsets.
+	s.returning.hasPendingOffsets = s.returning.hasPendingOffsets || !s.stored.Rejects(messages.TransactionalCommits)
 	a.Ends = map[messages.TopicPartition]int64{}
 	for _, tp := range a.Partitions {
 		a.Ends[tp] = int64(len(s.logs[tp].values))
@@ -80,6 +83,7 @@ func (s *simulation) settleLogs(a *SettleLogs) {
 	}
 	if slices.Contains(a.Abort, openProducer) { // the coordinator writes the marker later
 		s.endTransaction()
+		s.returning.hasPendingOffsets = false
 	}
 }
 
@@ -128,7 +132,8 @@ func (s *simulation) checkOneWritable() {
 
 // checkRelease checks what checkHandover does not.
 func (s *simulation) checkRelease() {
-	if !s.stored.IsFenced() || s.returning.inTransaction {
+	mayCommit := s.returning.inTransaction || s.returning.hasPendingOffsets
+	if !s.stored.IsFenced() || !s.stored.Rejects(messages.TransactionalCommits) || mayCommit {
 		s.failf("the topics are released while applications can still write or commit")
 	}
 	for tp, log := range s.logs {

@@ -3,6 +3,7 @@ package group
 import (
 	"fmt"
 	"maps"
+	"slices"
 
 	"kagami/messages"
 	"kagami/messages/groups"
@@ -50,6 +51,32 @@ func (c *Core) ApplyMarker(producer int64, commit bool) {
 		c.removeIfUnused(g)
 	}
 	delete(c.txns, producer)
+}
+
+// PendingProducers returns the sorted producers with pending offsets in the sorted topics. It includes the offsets that
+// are still being stored.
+func (c *Core) PendingProducers(topics []string) []int64 {
+	found := map[int64]bool{}
+	add := func(producer int64, topic string) {
+		if _, isSelected := slices.BinarySearch(topics, topic); isSelected {
+			found[producer] = true
+		}
+	}
+	for _, g := range c.groups {
+		for producer, offsets := range g.txns {
+			for p := range offsets {
+				add(producer, p.topic)
+			}
+		}
+	}
+	for _, w := range c.inFlight {
+		for _, r := range w.records {
+			if w.txn != nil {
+				add(w.txn.ID, r.Topic)
+			}
+		}
+	}
+	return slices.Sorted(maps.Keys(found))
 }
 
 // discardPendingOffsets drops the offsets that open transactions have written for a partition,

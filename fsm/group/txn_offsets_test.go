@@ -175,3 +175,18 @@ func TestReplayReproducesTxnOffsets(t *testing.T) {
 		}
 	}
 }
+
+func TestPendingProducersIncludesOffsetsThatAreBeingStored(t *testing.T) {
+	f := newTxnFixture(t)
+	producer := txns.Producer{ID: 7}
+	f.fixture.send(groups.Commit{
+		Sender: groups.Sender{Group: "g", Generation: -1}, RetentionMillis: -1, Txn: &producer,
+		Positions: []groups.Position{{Topic: "t", Offset: 1}},
+	})
+	require.Equal(t, []int64{7}, f.core.PendingProducers([]string{"t"}))
+	f.storeTxnWrites()
+	require.Equal(t, []int64{7}, f.core.PendingProducers([]string{"t"}))
+	require.Empty(t, f.core.PendingProducers([]string{"other"}))
+	f.send(groups.EndTxn{Marker: txns.Marker{Producer: producer, Commit: true}})
+	require.Empty(t, f.core.PendingProducers([]string{"t"}))
+}

@@ -201,6 +201,20 @@ func (t *Topic) IsWriteFenced() bool {
 	return !t.Move.IsZero() || t.Configs[config.MirrorWriteFence] != ""
 }
 
+// CheckCommit returns an error that wraps [messages.ErrReadOnlyTopic] if a return no longer takes a kind of progress in
+// a topic to its target.
+func CheckCommit(image *Image, topic string, kind messages.CommitFence) error {
+	t := image.Topic(topic)
+	if t == nil || t.Returning == "" {
+		return nil
+	}
+	if back := image.Return(t.Returning); back.Runs() && back.Rejects(kind) {
+		return fmt.Errorf("%w: topic %s is moving to the target cluster %s; consume it there",
+			messages.ErrReadOnlyTopic, topic, back.ClusterID)
+	}
+	return nil
+}
+
 // HasSwitchedAway reports whether a topic has the write fence of a switchover to another Kagami cluster.
 func (t *Topic) HasSwitchedAway() bool {
 	fence := t.Configs[config.MirrorWriteFence]

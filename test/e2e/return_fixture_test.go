@@ -76,8 +76,16 @@ func (fix *fixture) startReturn(mirror string, args ...string) messages.TargetRe
 // switchBack runs `kagami switchover` on the mirror's return.
 func (fix *fixture) switchBack(mirror string, args ...string) messages.TargetReport {
 	fix.t.Helper()
-	fix.runJSON(0, mirror, "switchover --yes --to "+fix.returnStatus(mirror).Address, args...)
+	fix.runJSON(0, mirror, "switchover --yes --quiet-period 0s --to "+fix.returnStatus(mirror).Address, args...)
 	return fix.awaitReturn(mirror, hasEnded)
+}
+
+// switchOverAtOnce moves the topics of a return without waiting for their clients, as if those had just started.
+func (fix *fixture) switchOverAtOnce(mirror string) {
+	fix.t.Helper()
+	_, err := fix.adm.Target(fix.ctx, messages.TargetRequest{Action: messages.TargetSwitchover, Mirror: mirror})
+	require.NoError(fix.t, err)
+	fix.awaitReturn(mirror, hasEnded)
 }
 
 // finishReturn is like switchBack, and then has the topics mirrored again.

@@ -212,6 +212,7 @@ func (w *roundTrip) endWayBack() {
 	open := w.beginTransaction(w.bootstrap(), w.txn)
 	logs := w.snapshotLogs(w.b, w.all()...)
 	timestamps := w.lookUpTimestamps(w.b)
+	w.switchOverAtOnce(w.mirror)
 	report := w.finishReturn(w.mirror)
 	require.Equal(t, messages.TargetFinished, report.Phase)
 	require.Error(t, w.load.Stop(), "Kagami must reject writes after the return")
