@@ -130,6 +130,9 @@ var cases = []struct {
 	{"guest's ID is taken", plans, "refusal guest-id", func(s *Survey) { s.Guest.Registered = true }},
 	{"guest is running", reconnect, "", func(s *Survey) { s.Guest.Registered = true }},
 	{"guest's ID changes", reconnect, "refusal guest-id", func(s *Survey) { s.Guest.BrokerID++ }},
+	{"target and return on one cluster", plans, "refusal wrong-cluster", func(s *Survey) {
+		s.Guest.SharesCluster = true
+	}},
 	{"guest cannot listen", plans, "refusal guest-listener", func(s *Survey) { s.Guest.ListenErr = "x" }},
 	{"guest on loopback", plans, "refusal guest-listener", func(s *Survey) { s.Guest.Host = "127.0.0.1" }},
 	{"all on loopback", plans, "", func(s *Survey) {
@@ -177,6 +180,10 @@ var cases = []struct {
 	{"smaller on the source", reverse, "refusal source-lacks-topic", func(s *Survey) { s.Reversal.Shrunk = names }},
 	{"name taken", reverse, "refusal unrelated", func(s *Survey) { s.Reversal.Taken = names }},
 	{"deleted on the source", reverse, "note deleted-topics", func(s *Survey) { s.Reversal.Deleted = names }},
+	{"deleted without quarantine", reverse, "note deleted-topics, refusal unsaved-copy", func(s *Survey) {
+		s.NoQuarantine = true
+		s.Reversal.Deleted = names
+	}},
 
 	{"new topic", plans, "", created},
 	{"rejected", plans, "refusal topic-rejected", topic(func(t *Topic) { t.Err = "x" })},
