@@ -227,8 +227,9 @@ func (p reporter) describeEarlierGroups() []protection.Finding {
 			Risk:   e.isRisk,
 			Groups: e.own,
 			Text: "there are earlier offsets on the target and none on the source, so consumers may skip work there " +
-				"whose results are gone; unless a group has other topics there, run kagami group delete " +
-				"against the target",
+				"whose results are gone; unless a group has other topics there, delete it on the target",
+			Fix: "Run: " + protection.Connection{Bootstrap: p.Stored.Address}.Command("group delete", "", "GROUP") +
+				", with a --command-config for that cluster if it needs one.",
 		},
 	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
 }

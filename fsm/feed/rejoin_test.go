@@ -74,6 +74,16 @@ func TestTakenTopicStaysLockedWhileTheOthersAreFed(t *testing.T) {
 	require.Equal(t, map[string]bool{input.Topic: true}, s.promoted)
 }
 
+func TestTopicThatIsReclaimedWhileItIsReleasedStaysLocked(t *testing.T) {
+	s := fed(t)
+	s.stop(input.Topic)
+	s.await("releasing", func() bool { return s.stored.Named(input.Topic).Stage == messages.TargetReleasing })
+	s.changeTopic(input.Topic, func(t *LocalTopic) { t.Moves = false })
+	s.run(30 * time.Second)
+	require.NotContains(t, s.kafka.partitions[input].Replicas, int32(guestID))
+	require.False(t, s.produce(input))
+}
+
 func TestTargetOutlastsItsTakenTopicsUnlessTheyAreRetired(t *testing.T) {
 	s := fed(t)
 	s.take(progress.Topic)
@@ -147,7 +157,12 @@ func TestTargetsOwnGroupKeepsItsOffsetsAfterARewind(t *testing.T) {
 func TestRewoundGroupIsARiskUntilItsOffsetsCanBeDeleted(t *testing.T) {
 	s := rewound(t, group)
 	s.hasMembers = true
-	require.Equal(t, []string{group}, s.awaitRisk(protection.KindTargetOwnOffsets).Groups)
+	s.stored.Address = "c:9092"
+	risk := s.awaitRisk(protection.KindTargetOwnOffsets)
+	require.Equal(t, []string{group}, risk.Groups)
+	advice := protection.Connection{Bootstrap: "b:9094"}.Complete(risk.Text+risk.Fix, "m")
+	require.Contains(t, advice, "kagami group delete -b c:9092 GROUP")
+	require.NotContains(t, advice, "b:9094")
 	s.hasMembers = false
 	s.await("resolved", func() bool { return len(s.decision.Status.Findings) == 0 })
 	require.Equal(t, messages.NoOffset, s.kafka.offsets[input])
