@@ -155,7 +155,7 @@ func (v View) Results() []messages.Finding {
 	if offsets != "" && v.Summary.FailedOver < v.Summary.Partitions {
 		findings = append(findings, Finding{Kind: KindOffsetsAge, Risk: late, Text: offsets})
 	}
-	explained := reason == offsets || reason == v.Report.pendingReason() || v.leadFinding(reason) != nil
+	explained := reason == offsets || reason == v.Report.pendingReason() || v.Summary.lead != nil
 	if !explained {
 		findings = append(findings, Finding{Risk: level == AtRisk, Text: reason})
 	}

@@ -94,6 +94,8 @@ type Summary struct {
 	// for being CatchingUp. Each is empty if no such reason was recorded.
 	Risk, Delay string
 	Damage      string // describes the first damaged partition, if there is one
+	// lead is the finding that Risk states, if [Summary.AddMirror] has taken it from one.
+	lead *Finding
 }
 
 // Figures says how far some partitions are behind their source.

@@ -249,10 +249,13 @@ func (s *Summary) AddMirror(r *Report) {
 		s.Merge(Summary{Risk: noCoordinator})
 		return
 	}
-	for _, f := range slices.Backward(r.Findings) {
-		if f.Risk && f.Kind.has(cause) {
-			s.Risk = f.String()
-		}
+	lead := slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Risk && f.Kind.has(cause) })
+	if lead < 0 && s.Risk == "" {
+		lead = slices.IndexFunc(r.Findings, func(f Finding) bool { return f.Risk })
+	}
+	if lead >= 0 {
+		s.lead = &r.Findings[lead]
+		s.Risk = s.lead.String()
 	}
 	for _, f := range r.Findings {
 		s.addFinding(f, f.String())

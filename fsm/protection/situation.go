@@ -135,7 +135,7 @@ func (a adviser) ofHealth(advised []string) (Situation, cycle.Urgency) {
 	case CatchingUp:
 		return s, cycle.Due
 	case AtRisk:
-		lead := a.leadFinding(reason)
+		lead := a.Summary.lead
 		if a.hasStopped() || a.isOfCycle(lead, advised) {
 			return a.atRisk(s, lead), cycle.Due
 		}
@@ -147,16 +147,6 @@ func (a adviser) ofHealth(advised []string) (Situation, cycle.Urgency) {
 // hasStopped reports whether the view has topics, and none of them is mirrored.
 func (v View) hasStopped() bool {
 	return v.Summary.Partitions > 0 && v.Summary.FailedOver == v.Summary.Partitions
-}
-
-// leadFinding returns the risk that reason states, or nil if reason comes from elsewhere.
-func (v View) leadFinding(reason string) *Finding {
-	for i, f := range v.Report.Findings {
-		if f.Risk && strings.HasSuffix(reason, f.String()) {
-			return &v.Report.Findings[i]
-		}
-	}
-	return nil
 }
 
 type adviser struct {
