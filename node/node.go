@@ -164,6 +164,7 @@ func start(ctx context.Context, s Config, log *zap.Logger, logLevel zap.AtomicLe
 		name string
 		run  func(context.Context) error
 	}{
+		{"check data directory", func(context.Context) error { return metadata.CheckReadable(n.cfg.DataDir) }},
 		{"join cluster", n.joinCluster},
 		{"open data directory", n.openDataDir},
 		{"open bus", n.openBus},

@@ -1,6 +1,11 @@
 package node_test
 
 import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -8,7 +13,9 @@ import (
 
 	"kagami/cluster/replica"
 	"kagami/messages"
+	"kagami/messages/batch"
 	"kagami/persistence"
+	"kagami/persistence/metadata"
 	"kagami/test/nodetest"
 	"kagami/test/virtual"
 )
@@ -43,6 +50,56 @@ func TestDataDirectoryOfAnotherNodeIsRejected(t *testing.T) {
 		require.ErrorIs(t, err, persistence.ErrForeignDir)
 		require.ErrorContains(t, err, dir)
 	})
+}
+
+func TestDataDirectoryWithAnUnknownRecordIsRefusedAndLeftUnchanged(t *testing.T) {
+	tp := messages.TopicPartition{Topic: messages.ClusterMetadataTopic}
+	unknown := batch.Append(nil, batch.Plain(), batch.Record{Value: []byte{1, 0xcc, 0x01, 0}}) // type 204
+	for name, add := range map[string]func(t *testing.T, dir string){
+		"in a snapshot": func(t *testing.T, dir string) {
+			t.Helper()
+			path := filepath.Join(dir, tp.String(), "00000000000000000001-0000000001.checkpoint")
+			require.NoError(t, os.WriteFile(path, unknown, 0o600))
+		},
+		"in the log": func(t *testing.T, dir string) {
+			t.Helper()
+			logs, err := persistence.Open(t.Context(), dir, persistence.Options{NodeID: 1, FlushInterval: -1})
+			require.NoError(t, err)
+			log, err := logs.Open(t.Context(), tp, persistence.Config{})
+			require.NoError(t, err)
+			b := slices.Clone(unknown)
+			batch.SetOffsetAndEpoch(b, log.End(), 1000)
+			_, err = log.Append(b, persistence.AppendOptions{})
+			require.NoError(t, errors.Join(err, logs.Close()))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			virtual.Run(t, func(t *testing.T) {
+				dir := t.TempDir()
+				nodetest.Stop(t, nodetest.Start(t, dir))
+				add(t, dir)
+				before := readFiles(t, dir)
+				_, err := nodetest.TryStart(t, dir)
+				require.ErrorIs(t, err, metadata.ErrUnknownRecord)
+				require.ErrorContains(t, err, "run the build that last used it")
+				require.Equal(t, before, readFiles(t, dir))
+			})
+		})
+	}
+}
+
+func readFiles(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	require.NoError(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		b, err := os.ReadFile(path)
+		files[path] = string(b)
+		return err
+	}))
+	return files
 }
 
 func TestPortInUseIsRefused(t *testing.T) {

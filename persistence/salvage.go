@@ -71,6 +71,13 @@ func ListOfflineLogs(dir string) ([]*OfflineLog, error) {
 	return logs, err
 }
 
+// OpenOfflineLog returns one log of a data directory.
+func OpenOfflineLog(dir string, tp messages.TopicPartition) (*OfflineLog, error) {
+	info, err := readInfo(OSFS{}, dir, tp)
+	l := &OfflineLog{Info: info, Dir: filepath.Join(dir, tp.String())}
+	return l, cmp.Or(err, l.read(nil))
+}
+
 func (l *OfflineLog) read(clean *logSummary) (err error) {
 	if l.layout, err = readLayout(OSFS{}, l.Dir, l.Key, clean); err != nil {
 		return err

@@ -31,15 +31,7 @@ const (
 	metaCreator   = "kagami.cluster.creator"
 	metaOrigin    = "kagami.cluster.founded"
 	metaShards    = "kagami.cluster.shards"
-	// metaLegacyCreator is a stream metadata key that older Kagami versions require. Those versions
-	// assume that the journal has legacyShards shards. New clusters omit the key, so that an older
-	// version refuses to join instead of mapping partitions to the wrong shards.
-	metaLegacyCreator = "kagami.cluster.founder"
 )
-
-// legacyShards is the number of journal streams for partition data in old clusters, which do not
-// store that number.
-const legacyShards = 16
 
 // Origin describes what a cluster was bootstrapped from.
 type Origin string
@@ -78,9 +70,9 @@ type BootstrapOptions struct {
 type BootstrapResult struct {
 	ClusterID string
 	Creator   messages.NodeID
-	Created   bool   // true if this call created the cluster
-	Origin    Origin // empty for clusters created by older versions
-	Shards    int32  // number of journal streams for partition data before the first split; a power of two
+	Created   bool // true if this call created the cluster
+	Origin    Origin
+	Shards    int32 // number of journal streams for partition data before the first split; a power of two
 }
 
 // parseCluster decodes the cluster's ID, creator, origin and shard count from the key-value
@@ -90,11 +82,11 @@ func parseCluster(stored map[string]string) (BootstrapResult, error) {
 		return BootstrapResult{}, fmt.Errorf("%w: stream %s has no cluster id and was not created by Kagami",
 			cluster.ErrBadOption, MetadataJournal)
 	}
-	creator, err := strconv.ParseInt(cmp.Or(stored[metaCreator], stored[metaLegacyCreator]), 10, 32)
+	creator, err := strconv.ParseInt(stored[metaCreator], 10, 32)
 	if err != nil {
 		return BootstrapResult{}, fmt.Errorf("read creator of stream %s: %w", MetadataJournal, err)
 	}
-	shards, err := strconv.ParseInt(cmp.Or(stored[metaShards], strconv.Itoa(legacyShards)), 10, 32)
+	shards, err := strconv.ParseInt(stored[metaShards], 10, 32)
 	isValidCount := shards >= 1 && shards <= journal.ShardsMax && shards&(shards-1) == 0
 	if err != nil || !isValidCount {
 		return BootstrapResult{}, fmt.Errorf("%w: stream %s has the shard count %q, which is not a power of two up "+

@@ -223,8 +223,8 @@ func openStreams(tb testing.TB, srv *bus.Server) *stream.Client {
 }
 
 func TestClusterKeepsItsShardCount(t *testing.T) {
-	for stored, want := range map[string]int32{"": 16, "4": 4, "7": 0, "0": 0, "many": 0} {
-		got, err := parseCluster(map[string]string{metaClusterID: "id", metaLegacyCreator: "1", metaShards: stored})
+	for stored, want := range map[string]int32{"": 0, "4": 4, "7": 0, "0": 0, "many": 0} {
+		got, err := parseCluster(map[string]string{metaClusterID: "id", metaCreator: "1", metaShards: stored})
 		require.Equal(t, want == 0, err != nil, "%q: %v", stored, err)
 		require.Equal(t, want, got.Shards)
 	}

@@ -50,12 +50,6 @@ var commandHints = map[string]string{
 	"failback": "the way back depends on the source, and kagami status prints its next step:\n" +
 		"  to Apache Kafka:   kagami reverse, kagami switchover, and kagami reverse again\n" +
 		"  to another Kagami: see docs/how-to/failback.md",
-	"handback": "these commands replace it (docs/how-to/return.md):\n" +
-		"  plan:   kagami reverse --dry-run\n" +
-		"  start:  kagami reverse, and then kagami status --wait 1h\n" +
-		"  status: kagami status, or kagami target status\n" +
-		"  finish: kagami switchover, and then kagami reverse\n" +
-		"  abort:  kagami target remove",
 	"rewind":  "to see what a rewind would do, run kagami failover --at TIME --dry-run; see docs/how-to/rewind.md",
 	"migrate": "kagami switchover moves the topics of a healthy source without loss; see docs/README.md#which-command",
 	"promote": "kagami failover makes the standby writable, and kagami target promote does so if Kagami is lost too",

@@ -30,7 +30,6 @@ func TestWayBackRejectsInvalidOptions(t *testing.T) {
 		"switchover --keep-kagami x --keep-target x": "x is in both",
 		"failover --to standby":                      "--to accepts kagami, or the HOST:PORT",
 		"switchover --to=":                           "--to accepts kagami, or the HOST:PORT",
-		"handback finish --yes":                      "finish: kagami switchover, and then kagami reverse",
 		"switchover --timeout 0s":                    "--timeout must be positive",
 	} {
 		code, _, errs := runKagami(t, strings.Fields(line+" --mirror m -b 127.0.0.1:1")...)

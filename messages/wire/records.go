@@ -76,19 +76,3 @@ func MirrorStateType(key []byte) (int16, error) {
 	}
 	return int16(binary.BigEndian.Uint16(key)), nil
 }
-
-// longPartitionState converts an early, shorter encoding of MirrorPartitionStateValue to the
-// current one. Both have version 0.
-//
-//	short: version | topic | partition | state | tags
-//	long:  version | topic | partition | state | previous state | retry attempt | tags
-func longPartitionState(src []byte) []byte {
-	r := reader{src: src}
-	version := r.int16()
-	_ = r.string(true)
-	if r.err != nil || version != 0 || len(r.src) != 6 || r.src[5] != 0 {
-		return src
-	}
-	long := append([]byte{}, src[:len(src)-1]...)
-	return append(long, 16, 0, 0, 0)
-}

@@ -318,19 +318,6 @@ func TestMirrorRecordEncodings(t *testing.T) {
 	}
 }
 
-func TestShortPartitionStateIsDecoded(t *testing.T) {
-	short, err := hex.DecodeString("0000096d792d746f7069630000000004" + "00")
-	require.NoError(t, err)
-	require.Len(t, short, 17)
-	var got MirrorPartitionStateValue
-	require.NoError(t, got.ReadFrom(short))
-	require.Equal(t, "my-topic", got.TopicName)
-	require.Equal(t, int8(messages.StatePaused), got.State)
-	require.Equal(t, int8(messages.StateUnknown), got.PreviousState)
-	require.Zero(t, got.RetryAttempt)
-	require.Error(t, got.ReadFrom(short[:16]))
-}
-
 // TestMessagesMatchHandWrittenBytes compares with hand-written encodings, which are independent of
 // the generator.
 func TestMessagesMatchHandWrittenBytes(t *testing.T) {

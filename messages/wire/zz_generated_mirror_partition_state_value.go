@@ -100,7 +100,6 @@ func (m *MirrorPartitionStateValue) AppendTo(dst []byte) []byte {
 
 // ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.
 func (m *MirrorPartitionStateValue) ReadFrom(src []byte) error {
-	src = longPartitionState(src)
 	r := reader{src: src}
 	m.Version = r.int16()
 	r.version("MirrorPartitionStateValue", m.Version, 0, 0)

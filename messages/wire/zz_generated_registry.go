@@ -127,8 +127,6 @@ func NewMetadataRecord(key int16) MetadataRecord {
 		return NewPtrControllerClaimRecord()
 	case 12:
 		return NewPtrFeatureLevelRecord()
-	case 204:
-		return NewPtrHandbackRecord()
 	case 217:
 		return NewPtrInitialMirrorRecord()
 	case 208:
@@ -250,7 +248,6 @@ func allMessages() map[string]codec {
 		"ConfigRecord":                               NewPtrConfigRecord(),
 		"ControllerClaimRecord":                      NewPtrControllerClaimRecord(),
 		"FeatureLevelRecord":                         NewPtrFeatureLevelRecord(),
-		"HandbackRecord":                             NewPtrHandbackRecord(),
 		"InitialMirrorRecord":                        NewPtrInitialMirrorRecord(),
 		"MirrorStateRecord":                          NewPtrMirrorStateRecord(),
 		"PartitionChangeRecord":                      NewPtrPartitionChangeRecord(),
@@ -304,8 +301,6 @@ func metadataRecordName(key int16) string {
 		return "ControllerClaimRecord"
 	case 12:
 		return "FeatureLevelRecord"
-	case 204:
-		return "HandbackRecord"
 	case 217:
 		return "InitialMirrorRecord"
 	case 208:

@@ -116,8 +116,6 @@ func (b *builder) apply(offset int64, r Record) error {
 		return b.removeScram(r)
 	case *wire.SettingOwnersRecord:
 		return b.setOwners(r)
-	case *wire.HandbackRecord:
-		return b.convertHandback(r)
 	case *wire.TargetRecord:
 		return b.setTarget(r)
 	case *wire.TopicMoveRecord:

@@ -5,7 +5,7 @@ import "errors"
 var (
 	// ErrClosed is returned after [Store.Close].
 	ErrClosed = errors.New("metadata store is closed")
-	// ErrUnknownRecord means that a newer release wrote a record type or version that this one
+	// ErrUnknownRecord means that another build wrote a record type or version that this one
 	// does not know. Replay stops, because skipping the record would lose a change.
 	ErrUnknownRecord = errors.New("unknown metadata record")
 	// ErrBadRecord means that a record contradicts the current metadata, such as a partition of a

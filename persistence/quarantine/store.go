@@ -326,9 +326,9 @@ func (s *Store) putEntry(m manifest) {
 	s.noteChangeLocked(m)
 }
 
-// checksummed wraps the content of a JSON file. Earlier versions wrote the content alone.
+// checksummed wraps the content of a JSON file.
 type checksummed struct {
-	CRC     *uint32         `json:"crc32"`
+	CRC     uint32          `json:"crc32"`
 	Content json.RawMessage `json:"content"`
 }
 
@@ -342,18 +342,19 @@ func (s *Store) readJSON(path string, v any) error {
 
 func decodeJSON(path string, b []byte, v any) error {
 	var file checksummed
-	if json.Unmarshal(b, &file) == nil && file.CRC != nil {
-		if b = file.Content; crc32.ChecksumIEEE(b) != *file.CRC {
-			return &persistence.CorruptError{File: path, Pos: -1, Offset: -1, Reason: "CRC mismatch"}
-		}
+	if err := json.Unmarshal(b, &file); err != nil {
+		return err
 	}
-	return json.Unmarshal(b, v)
+	if crc32.ChecksumIEEE(file.Content) != file.CRC {
+		return &persistence.CorruptError{File: path, Pos: -1, Offset: -1, Reason: "CRC mismatch"}
+	}
+	return json.Unmarshal(file.Content, v)
 }
 
 func (s *Store) writeJSON(path string, v any) error {
 	b, err := json.Marshal(v)
 	if err == nil {
-		b, err = json.Marshal(checksummed{new(crc32.ChecksumIEEE(b)), b})
+		b, err = json.Marshal(checksummed{crc32.ChecksumIEEE(b), b})
 	}
 	if err != nil {
 		return err

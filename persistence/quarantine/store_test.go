@@ -3,6 +3,7 @@ package quarantine
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -229,10 +230,12 @@ func TestDamageIsReportedAndNothingIsDeleted(t *testing.T) {
 	b, err := g.fs.ReadFile(path)
 	require.NoError(t, err)
 	_, withoutCRC, _ := strings.Cut(string(b[:len(b)-1]), `"content":`)
+	newer := strings.Replace(withoutCRC, `"version":1`, `"version":2`, 1)
 	for content, reason := range map[string]messages.RemovalReason{
-		withoutCRC: messages.RemovalFailback,
-		strings.Replace(withoutCRC, `"version":1`, `"version":2`, 1):  messages.QuarantineDamaged,
-		strings.Replace(string(b), `"position":0`, `"position":1`, 1): messages.QuarantineDamaged,
+		string(b):  messages.RemovalFailback,
+		withoutCRC: messages.QuarantineDamaged,
+		fmt.Sprintf(`{"crc32":%d,"content":%s}`, crc32.ChecksumIEEE([]byte(newer)), newer): messages.QuarantineDamaged,
+		strings.Replace(string(b), `"position":0`, `"position":1`, 1):                      messages.QuarantineDamaged,
 	} {
 		require.NoError(t, persistence.ReplaceFile(g.fs, path, []byte(content)))
 		g.reopen()

@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -25,10 +24,6 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 	p := messages.TargetPartition{
 		Topic: "t", Divergence: messages.Divergence{TargetEnd: 12, SaveFrom: 10, CopyFrom: 10},
 	}
-	f.writeMetadata(ops, &wire.HandbackRecord{
-		MirrorName: "m", Event: "start",
-		Handback: new(`{"mirror":"m","id":"6","phase":"PREPARING","target":"k:9092","targetClusterId":"K"}`),
-	})
 	f.writeMetadata(ops, metadata.SettingsRecord("m", true, map[string]string{"ssl.key.password": "secret"}),
 		metadata.TargetRecord(r), metadata.TargetPartitionRecord(r, p),
 		metadata.TargetRecord(messages.Target{Mirror: "other", ID: "8", Return: &messages.Return{}}))
@@ -51,7 +46,6 @@ func TestHistoryShowsReturnTransitionsWithoutItsSettings(t *testing.T) {
 		got = append(got, strings.Join(strings.Fields(line)[1:], " "))
 	}
 	require.Equal(t, []string{
-		`mirror m return PREPARING detail="id 6, target k:9092 (cluster K), guest broker 0" by=User:ops`,
 		`mirror m return COPYING detail="id 7, target k:9092 (cluster K), guest broker 9" by=User:ops`,
 		`mirror m return COPYING detail="throttle 1000 bytes/s" by=User:ops`,
 		`t-0 return detail="the copy begins at offset 10; the target's offsets 10 to 12 are in quarantine" by=User:node-1`,

@@ -228,9 +228,6 @@ func (e *emitter) emitMessageCodec() {
 	e.linef("return m.append(dst, %s)\n}\n", v)
 	e.linef("// ReadFrom decodes all of src and keeps no reference to it. On error, m is partly filled.")
 	e.linef("func (m *%s) ReadFrom(src []byte) error {", m.Name)
-	if m.Hook != "" {
-		e.linef("src = %s(src)", m.Hook)
-	}
 	if m.Type == "request" {
 		e.linef("r := reader{src: src, nullIsEmpty: true}")
 	} else {

@@ -24,9 +24,6 @@ type message struct {
 	CommonStructs    []structDef     `json:"commonStructs"`
 	Fields           []*field        `json:"fields"`
 	Listeners        json.RawMessage `json:"listeners"`
-	// Hook names a func([]byte) []byte in package wire that converts legacy encodings before
-	// decoding.
-	Hook string `json:"hook"`
 	// LatestVersionUnstable is accepted so that Kafka's schema files parse. The generator ignores
 	// it.
 	LatestVersionUnstable bool `json:"latestVersionUnstable"`

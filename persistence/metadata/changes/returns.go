@@ -1,14 +1,12 @@
 package changes
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"kagami/messages"
-	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -27,15 +25,6 @@ func (b Batch) ofReturn(mirror string) []change {
 	}
 	c := change{Kind: messages.AuditReturn, Detail: strings.Join(details, "; ")}
 	c.From, c.To = returnState(before), returnState(now)
-	for _, record := range b.step.Records {
-		// The image does not keep the phases that earlier builds have stored.
-		var stored struct{ Phase string }
-		old, ok := record.(*wire.HandbackRecord)
-		if ok && old.Handback != nil && json.Unmarshal([]byte(*old.Handback), &stored) == nil {
-			c.From = ""
-			c.To = stored.Phase
-		}
-	}
 	out := ofTargetTopics(before, now)
 	if c.From != c.To || c.Detail != "" {
 		out = append(out, c)
