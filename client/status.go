@@ -60,6 +60,8 @@ type TopicStatus struct {
 type MirrorStatus struct {
 	Name   string `json:"mirror"`
 	Source string `json:"source"` // the source's bootstrap.servers
+	// SourceKind says how topics return to the source. It is empty if that is unknown.
+	SourceKind protection.SourceKind `json:"sourceKind,omitempty"`
 	Exposure
 	Situation        protection.Situation `json:"situation"`
 	OffsetsAgeMillis int64                `json:"groupOffsetsAgeMs"` // time since group offsets were last copied, or -1
@@ -283,6 +285,7 @@ func summarize(l ListedMirror, d *DescribedMirror, topics *messages.Patterns) Mi
 	if report != nil {
 		m.OffsetsAgeMillis = millis(report.ExactOffsetsAge())
 		m.Findings = append(m.Findings, report.Findings...)
+		m.SourceKind = report.Source
 		m.Points = report.Points
 		m.Target = report.Target
 		m.Cycle = report.Cycle

@@ -395,29 +395,54 @@ func mergeMirror(into map[string]SourceMirror, m wire.DescribeClusterMirrorsResp
 	}
 }
 
-// SupportsMirroring reports whether a broker implements KIP-1279.
-func (s *Source) SupportsMirroring(ctx context.Context, b Broker) (bool, error) {
-	return s.supportsAPI(ctx, redialingBroker{s.client.Broker(int(b.ID))}, b, wire.KeyDescribeClusterMirrors)
+// Software is what the ApiVersions response of a broker tells about its cluster.
+type Software struct {
+	Mirrors   bool // it implements KIP-1279
+	ZooKeeper bool // it is in ZooKeeper mode, because only then does a broker serve LeaderAndIsr
+	// MetadataVersion is the level of the feature metadata.version, or 0 if the broker reports none.
+	MetadataVersion int16
+}
+
+// Software asks one broker.
+func (s *Source) Software(ctx context.Context, b Broker) (Software, error) {
+	resp, err := apiVersions(ctx, redialingBroker{s.client.Broker(int(b.ID))}, b)
+	if err != nil {
+		return Software{}, err
+	}
+	found := Software{
+		Mirrors:   hasAPI(resp, wire.KeyDescribeClusterMirrors),
+		ZooKeeper: hasAPI(resp, kmsg.LeaderAndISR.Int16()),
+	}
+	for _, f := range resp.FinalizedFeatures {
+		if f.Name == "metadata.version" {
+			found.MetadataVersion = f.MaxVersionLevel
+		}
+	}
+	return found, nil
 }
 
 // supportsAPI checks with ApiVersions whether a broker supports an API key. kgo's error for an
 // unsupported request is not exported, so it cannot be used for this.
 func (s *Source) supportsAPI(ctx context.Context, broker kmsg.Requestor, b Broker, key int16) (bool, error) {
+	resp, err := apiVersions(ctx, broker, b)
+	return err == nil && hasAPI(resp, key), err
+}
+
+func apiVersions(ctx context.Context, broker kmsg.Requestor, b Broker) (*kmsg.ApiVersionsResponse, error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName = softwareName
 	req.ClientSoftwareVersion = softwareVersion
 	kresp, err := broker.Request(ctx, req)
 	if err != nil {
-		return false, &ConnectionError{Address: b.Address(), Request: "ApiVersions", Err: err}
+		return nil, &ConnectionError{Address: b.Address(), Request: "ApiVersions", Err: err}
 	}
 	resp, ok := kresp.(*kmsg.ApiVersionsResponse)
 	if !ok {
-		return false, errors.New("api versions: unexpected response type")
+		return nil, errors.New("api versions: unexpected response type")
 	}
-	if err := codeError("ApiVersions", resp.ErrorCode, nil); err != nil {
-		return false, err
-	}
-	return slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
-		return k.ApiKey == key
-	}), nil
+	return resp, codeError("ApiVersions", resp.ErrorCode, nil)
+}
+
+func hasAPI(resp *kmsg.ApiVersionsResponse, key int16) bool {
+	return slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == key })
 }

@@ -13,7 +13,6 @@ import (
 	"kagami/actors"
 	"kagami/actors/mirror/syncrun"
 	"kagami/fetch"
-	"kagami/fsm/protection"
 	"kagami/fsm/source"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -142,25 +141,6 @@ func (r refresher) findReversed(ctx context.Context, topics []string) (_ map[str
 		}
 	}
 	return reversed, mirror
-}
-
-// findKind asks the source whether it implements KIP-1279, unless that is known.
-func (r refresher) findKind(ctx context.Context, brokers []fetch.Broker) protection.SourceKind {
-	if r.previous != nil && r.previous.kind != "" {
-		return r.previous.kind
-	}
-	ctx, cancel := context.WithTimeoutCause(ctx, reverseLookupTimeout, messages.ErrTimedOut)
-	defer cancel()
-	for _, b := range brokers {
-		switch mirrors, err := r.source.SupportsMirroring(ctx, b); {
-		case err != nil:
-		case mirrors:
-			return protection.SourceKagami
-		default:
-			return protection.SourceKafka
-		}
-	}
-	return ""
 }
 
 // checkSourceIdentity fails if the source's cluster id equals this cluster's own id or differs

@@ -27,7 +27,7 @@ export function failoverSection(m) {
       h('dl.facts.lost', h('div', h('dt', 'Lost'), f.lost.map(line => h('dd', fmt.sentence(line))),
         f.rolledBack && h('dd', h('a', {href: link('quarantine')}, 'Show the quarantine'))))),
     here && h('div.charts.traffic', chart(m, 'Records written here', 'writes', fmt.perSecond, 10), groups(m)),
-    here && !m.returnsTo && wayBack(m));
+    here && !m.returnsTo && m.sourceKind !== 'one-way' && wayBack(m));
 }
 
 // The node replays its metadata log to find the requests, so they are loaded once for each failover, unless that fails.

@@ -305,6 +305,9 @@ func confirmSwitchover(cmd *cobra.Command, p failover.Plan, confirm func(string)
 			printf(cmd.ErrOrStderr(), "Warning: %s.\n", screen.Describe(f, showsAll(cmd)))
 		}
 	}
+	if p.Status.SourceKind == protection.SourceOneWay && !p.Return {
+		printf(cmd.ErrOrStderr(), "Warning: %s.\n", protection.NoWayBack)
+	}
 	question := "Move %[1]s %[3]s from %[2]s once the clients have stopped?"
 	if p.FenceSource {
 		question = "Block writes to %[1]s on %[2]s and move %[4]s %[3]s?"

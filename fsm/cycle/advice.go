@@ -144,16 +144,19 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 
 	{from(OnTarget).with(TargetDown | SourceInUse), Due, restart, reclaim},
 	{from(OnTarget).with(TargetDown), Due, reclaim, none},
-	{from(OnTarget).with(SourceInUse | Untouched).without(SomeBehind), Due, undo, reverse},
+	{from(OnTarget).with(SourceInUse | Untouched).without(SomeBehind | OneWay), Due, undo, reverse},
 	{from(OnTarget).with(SourceInUse | Untouched), Due, undo, none},
+	{from(OnKagami).with(SourceInUse | Untouched | OneWay).without(Rewound), Due, undo, none},
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound | KagamiSource), Due, undo, reverse},
 	{from(OnKagami).with(SourceInUse | Untouched).without(Rewound), Due, undo, failBack},
 	{from(OnTarget).with(SourceDown).without(SomeBehind), Due, withoutTarget, retire},
+	{from(OnTarget).with(OneWay).without(SomeBehind), Due, withoutFormer, retire},
 	{from(OnTarget).with(SourceInUse).without(SomeBehind), Due, reverse, restart},
 	{from(OnTarget).with(Untouched).without(SomeBehind | Planned), Due, reverse, undo},
 	{from(OnTarget).without(SomeBehind), Due, reverse, retire},
 
 	{from(OnKagami).with(SourceDown), Due, none, none},
+	{from(OnKagami).with(OneWay).without(Planned), Due, retire, none},
 	{from(OnKagami).with(KagamiSource | Untouched).without(Planned | Rewound), Due, failBack, undo},
 	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, retire},
 	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
@@ -161,13 +164,13 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},
 	{from(OnKagami).with(SourceInUse).without(Planned | Rewound), Due, reverse, restart},
 	{from(OnKagami).without(Planned), Due, reverse, retire},
-	{from(OnKagami).with(Reversed), Due, reverse, none},
+	{from(OnKagami).with(Reversed).without(OneWay), Due, reverse, none},
 
 	{from(Fed, Mirrored).with(SomeMoved | SourceInUse), Due, moveRest, restart},
 	{from(Fed, Mirrored).with(SomeMoved), Due, moveRest, retire}, // the move may have been a test
 	{from(Elsewhere), Due, retire, restart},
 	{
-		from(OnKagami).without(KagamiSource), Optional,
+		from(OnKagami).without(KagamiSource | OneWay), Optional,
 		Step{Reverse, ClientsMoved, "Unless they have moved for good, make the former source follow them"}, none,
 	},
 	{
@@ -190,7 +193,10 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	},
 })
 
-var withoutTarget = Step{NoTarget, SourceLost, "While the former source is down, make Kagami the standby"}
+var (
+	withoutTarget = Step{NoTarget, SourceLost, "While the former source is down, make Kagami the standby"}
+	withoutFormer = Step{NoTarget, ClientsMoved, "The former source cannot follow, so make Kagami the standby"}
+)
 
 var urgentAdvice = []Advice{
 	{
@@ -204,6 +210,7 @@ var urgentAdvice = []Advice{
 	{from(OnKagami).with(Undoing), Urgent, endUndo, none},
 	{from(Stranded), Urgent, Step{Promote, TargetRunning, "Unlock the topics on the target"}, reclaim},
 	{from(Promoted).with(SourceDown).without(SomeBehind), Urgent, withoutTarget, none},
+	{from(Promoted).with(OneWay).without(SomeBehind), Urgent, withoutFormer, none},
 	{from(Promoted).without(SomeBehind), Urgent, reverse, none},
 	{
 		from(Promoted).with(HasTarget), Urgent,

@@ -20,6 +20,7 @@ var factNames = map[Facts]string{
 	KagamiSource: "source is Kagami", TargetStuck: "target stuck", Deleted: "deleted on the source",
 	Recreated: "recreated on the source", Conflict: "name taken on the target", SourceInUse: "source in use",
 	Ordinary:   "ordinary deletion",
+	OneWay:     "no guest can join the source",
 	Unlocked:   "was promoted",
 	LeftLocked: "left locked on the source",
 	LockedOut:  "applications locked out",

@@ -154,6 +154,8 @@ const (
 	Ordinary
 	// LockedOut means that applications would fail where the topic is returning to, so its switchover would refuse.
 	LockedOut
+	// OneWay means that no guest can join the source, so that it cannot follow another cluster.
+	OneWay
 )
 
 // Has reports whether f includes all of the given facts.

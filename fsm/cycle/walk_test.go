@@ -184,8 +184,13 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 	proven := map[world]bool{}
 	for _, w := range reachable() {
 		reached[w.topics[0].State] = true
-		for _, outage := range []Facts{0, SourceDown} {
-			w.mirror |= outage
+		variants := []Facts{0, SourceDown}
+		if w.mirror&(KagamiSource|Reversed) == 0 && !w.has(Adopting, Returning, ReturnReady, SwitchingBack, Returned) {
+			variants = append(variants, OneWay)
+		}
+		for _, variant := range variants {
+			w := w
+			w.mirror |= variant
 			ps := w.positions()
 			a, topics := Advise(ps)
 			used[slices.IndexFunc(advice, func(b Advice) bool {
@@ -197,12 +202,15 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 					requireSafe(t, w, ps[topic], step)
 					selected[topic] = ps[topic]
 				}
+				require.False(t, variant == OneWay && step.Command == Reverse, "%s has no way back", w)
 				if slices.Contains(reversals, step.Command) {
 					_, _, err := ChooseReversal(ps, selected, messages.ReverseOptions{Topics: topics})
 					require.NoError(t, err, "%s", w)
 				}
 			}
-			requireLeadsHome(t, w, proven)
+			if variant != OneWay {
+				requireLeadsHome(t, w, proven)
+			}
 		}
 	}
 	require.Len(t, reached, len(meanings))

@@ -139,6 +139,9 @@ func (v View) Results() []messages.Finding {
 		return Results([]Finding{{Risk: true, Text: reason}}, checksExceptRecords())
 	}
 	findings := slices.Clone(v.Report.Findings)
+	if v.Report.Source == SourceOneWay {
+		findings = append(findings, Finding{Text: NoWayBack})
+	}
 	notRun := v.Report.Pending
 	if _, lost := FindOutage(findings); lost {
 		notRun = checksExceptRecords()

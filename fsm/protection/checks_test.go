@@ -48,6 +48,15 @@ func TestCheckWithARiskNeverSaysOK(t *testing.T) {
 	}
 }
 
+func TestCheckWarnsOfASourceWithoutAWayBack(t *testing.T) {
+	for kind, warns := range map[SourceKind]bool{SourceKafka: false, SourceOneWay: true} {
+		rows := View{Summary: Summary{Partitions: 1}, Report: &Report{Source: kind}}.Results()
+		require.Equal(t, warns, slices.ContainsFunc(rows, func(row messages.Finding) bool {
+			return row.Message == NoWayBack && row.Status == messages.CheckWarning
+		}), kind)
+	}
+}
+
 func TestOnlyNotesThatNameAProblemAreWarnings(t *testing.T) {
 	rows := Results([]Finding{
 		{Kind: KindRewind}, {Kind: KindDrill, Text: "the last drill passed", Passed: true},

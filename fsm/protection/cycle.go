@@ -27,6 +27,7 @@ var factsOfKinds = map[Kind]cycle.Facts{
 func (r *Report) Observer() func(topic string) cycle.Facts {
 	_, isDown := Find(r.Findings, KindSourceDown)
 	shared := cycle.SourceDown.If(isDown) | cycle.KagamiSource.If(r.Source == SourceKagami)
+	shared |= cycle.OneWay.If(r.Source == SourceOneWay)
 	shared |= cycle.TargetStuck.If(r.Target.IsStuck()) | cycle.TargetDown.If(r.TargetDown)
 	if r.Return.Runs() {
 		shared |= cycle.CaughtUp.If(r.Return.Ready) | cycle.Aborting.If(r.Return.Failed)

@@ -120,7 +120,13 @@ type SourceKind string
 const (
 	SourceKafka  SourceKind = "kafka"  // it lacks KIP-1279, so it needs a return
 	SourceKagami SourceKind = "kagami" // it implements KIP-1279, so it can mirror the topics back
+	// SourceOneWay is Apache Kafka in ZooKeeper mode or older than 3.7, which no guest can join.
+	SourceOneWay SourceKind = "one-way"
 )
+
+// NoWayBack is the warning about a [SourceOneWay].
+const NoWayBack = "topics that leave the source cannot return to it with equal offsets, because it is in ZooKeeper " +
+	"mode or older than Kafka 3.7; see docs/how-to/failback-with-mirrormaker.md for a way back that changes offsets"
 
 // Report is what a mirror's coordinator knows about the mirror's protection. Together with the
 // partitions' reports, it decides the mirror's [Level]. A nil Report stands for a coordinator that did

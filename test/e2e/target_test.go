@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"kagami/fsm/protection"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/testkit"
@@ -568,7 +570,15 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 		c := kafka.Start(t, kafka.Options{ClusterID: clusterID})
 		w.createMirror("m")
 		fed := w.addTarget(c, topic)
-		fed.kagami(0, "switchover", "--yes", "--quiet-period", "1s")
+		isOneWay := clusterID != ""
+		for _, command := range []string{"check", "switchover --yes --quiet-period 1s"} {
+			require.Equal(
+				t,
+				isOneWay,
+				strings.Contains(fed.kagami(0, strings.Fields(command)...), protection.NoWayBack),
+			)
+		}
+		require.Equal(t, isOneWay, strings.Contains(fed.kagami(0, "status"), "--no-target"))
 		fed.onTarget.b = fed.onTarget.a
 		require.Equal(t, want, valuesOf(fed.onTarget.readAll(topic, kgo.ReadCommitted())))
 		require.EqualValues(t, 2, w.committedOffset(fed.onTarget.a, topic, topic))

@@ -104,8 +104,9 @@ func (r *Report) check(request messages.TargetRequest) error {
 		return errors.New("nothing was changed, because clients still use the former source; stop them, " +
 			"or run kagami failover --undo if the applications have never left it")
 	case len(r.Refusals) > 0 && r.cannotReachFormerSource():
-		return errors.New("the former source cannot be inspected, and nothing was changed; while it is down, repeat " +
-			"the command with --no-target in place of --target or --target-config, which makes Kagami the standby")
+		return errors.New("the former source cannot follow, and nothing was changed; unless you can resolve the " +
+			"refusals, repeat the command with --no-target in place of --target or --target-config, " +
+			"which makes Kagami the standby")
 	case len(r.Refusals) > 0 && r.Reversal != nil && !r.Reversal.Done:
 		return errors.New("the mirror cannot be reversed, and nothing was changed; resolve the refusals in the plan")
 	case len(r.Refusals) > 0 && r.NewSettings:
