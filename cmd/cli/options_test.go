@@ -130,6 +130,15 @@ func (s stage) swap(next messages.StartTarget) {
 	})
 }
 
+// adoptingTarget returns a target that has an earlier copy of both topics.
+func (s stage) adoptingTarget() messages.StartTarget {
+	id := messages.NewTopicID()
+	next := s.target("2", "A")
+	next.Target.Topics = s.topicsAt(messages.TargetFed, id)
+	next.Target.Adopted = []messages.AdoptedTopic{{Name: "c", TargetID: id}, {Name: "t", TargetID: id}}
+	return next
+}
+
 func (s stage) swapWithoutTarget() { s.swap(messages.StartTarget{}) }
 
 // ownFlags returns the flags of a command line's verb that an operation must list.
@@ -301,11 +310,7 @@ func TestMovesAskTheTable(t *testing.T) {
 			require.Contains(t, out, reason, line)
 			require.Equal(t, exitFailed, code, line)
 		}
-		id := messages.NewTopicID()
-		next := s.target("2", "A")
-		next.Target.Topics = s.topicsAt(messages.TargetFed, id)
-		next.Target.Adopted = []messages.AdoptedTopic{{Name: "c", TargetID: id}, {Name: "t", TargetID: id}}
-		s.swap(next)
+		s.swap(s.adoptingTarget())
 		requireRefused("failover --at 1s", "target has the later records already")
 		s.mustRun("target remove --force --yes")
 		for _, line := range []string{"switchover", "switchover --dry-run", "failover", "failover --at 1s"} {
@@ -313,5 +318,26 @@ func TestMovesAskTheTable(t *testing.T) {
 		}
 		_, out := s.run("switchover --yes --to kagami")
 		require.Contains(t, out, "reach the source", "the refusal names this option as the way out")
+	})
+}
+
+func TestSwitchoverEndsIfTheTargetWithTheUsableCopyIsRemovedDuringItsWait(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		s := newStage(t)
+		source := s.Src.Store.Image()
+		s.submit(s.target("1", s.Dst.Store.Image().Mirror("m").Configs["mirror.source.cluster.id"]))
+		s.stop()
+		s.release()
+		s.submit(messages.ReverseMirror{
+			Mirror: "m", TargetID: "1", Next: s.adoptingTarget(),
+			Source:    map[string]string{"bootstrap.servers": s.Src.Kafka()},
+			SourceIDs: map[string]messages.TopicID{"t": source.Topic("t").ID, "c": source.Topic("c").ID},
+		})
+		o := failover.Options{Topics: []string{".*"}, Confirm: func(failover.Plan) error {
+			s.mustRun("target remove --force --yes")
+			return nil
+		}}
+		_, err := failover.Switchover(t.Context(), s.Mirrors, failover.SwitchoverOptions{Options: o})
+		require.ErrorContains(t, err, "the removed target has the usable copy")
 	})
 }

@@ -87,7 +87,14 @@ func TestMovesThatNameTheirDestinationGoNowhereElse(t *testing.T) {
 		require.NoError(t, json.NewDecoder(strings.NewReader(kagami(exitFailed, "reverse --json"))).Decode(&reversal))
 		require.Len(t, reversal.Failback, 3)
 		reversal.Failback[2] += " --yes"
-		for _, command := range reversal.Failback {
+		for i, command := range reversal.Failback {
+			if i == 2 { // only the coordinator knows that the source is copying the topics back
+				testkit.Eventually(t, func() bool {
+					_, out, _ := runKagami(t, "status", "--json", "-b", p.Dst.Kafka())
+					return strings.Contains(out, `"failing-back"`)
+				}, "the failback is noticed")
+				require.Contains(t, kagami(exitFailed, "failover --undo --yes"), "finish that failback")
+			}
 			code, out, errs := runKagami(t, strings.Fields(strings.ReplaceAll(command, "'", ""))[1:]...)
 			require.Equal(t, exitOK, code, out+errs)
 		}
