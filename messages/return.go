@@ -5,14 +5,14 @@ package messages
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 )
 
 // Return is the part of a [Target] that only a return has.
 type Return struct {
-	CopyACLs  bool      `json:"copyAcls"`
-	Decisions Decisions `json:"decisions,omitempty"`
+	// CopyACLs is set only in a return whose plan has promised that the target keeps its configs and ACLs, as it did in
+	// earlier builds. Such a return cannot begin its switchover.
+	CopyACLs *bool `json:"copyAcls,omitempty"`
 	// PlannedAt is the metadata offset of the plan, which has not seen the topics that were created later.
 	PlannedAt int64 `json:"plannedAt,omitempty"`
 	// ReadsBack means that a switchover has asked for the comparison of the copy, and SwitchesOver that it has also
@@ -92,33 +92,7 @@ func (t Target) Throttle() int64 {
 	return t.ThrottleBytes
 }
 
-// Side names the cluster whose config or ACL applies after a return.
-type Side string
-
-// The two sides of a [Difference].
-const (
-	KeepKagami Side = "kagami"
-	KeepTarget Side = "target"
-)
-
-// Decisions maps the name of a [Difference], or a pattern of names as in path.Match, to the operator's choice.
-type Decisions map[string]Side
-
-// Difference is a topic config that differs between this cluster and the target of a return, or an ACL that only one
-// of them has.
-type Difference struct {
-	Name string `json:"name"`          // TOPIC/CONFIG, or acl-ID
-	ACL  string `json:"acl,omitempty"` // the ACL as text
-	// Kagami and Target are the config's effective values. For an ACL they are "present" and "absent".
-	Kagami string `json:"kagami"`
-	Target string `json:"target"`
-	// Harm says why the difference needs a decision. It is empty if it needs none.
-	Harm string `json:"harm,omitempty"`
-	// Keep is the side that applies on the target afterwards. It is empty while a decision is missing.
-	Keep Side `json:"keep"`
-}
-
-// SwitchoverPlan says what stands in the way of a return's switchover, apart from the undecided differences.
+// SwitchoverPlan says what stands in the way of a return's switchover.
 type SwitchoverPlan struct {
 	// Risks says why applications would fail on the target. Waivers has the entries that would accept those risks.
 	Risks   []string `json:"risks,omitempty"`
@@ -175,33 +149,20 @@ func (p TargetPartition) Holds() string {
 
 // ReturnChange is the part of [ChangeTarget] that applies only to a return. All fields are optional.
 type ReturnChange struct {
-	Decisions Decisions `json:",omitempty"` // added to the stored ones, unless the return is fenced
 	// These set the corresponding fields of [Return]. SwitchOver includes ReadBack, and Commits is never lowered.
-	ReadBack, SwitchOver, Fence, Leave bool        `json:",omitempty"`
-	Commits                            CommitFence `json:",omitempty"`
-	// Decided goes with Fence, and replaces [AdoptedTopic].Decided of all topics.
-	Decided    map[string]map[string]string `json:",omitempty"`
-	LeftLocked []string                     `json:",omitempty"` // goes with Leave
-	Holdings   []PartitionHolding           `json:",omitempty"`
+	ReadBack, SwitchOver, Fence, Leave bool               `json:",omitempty"`
+	Commits                            CommitFence        `json:",omitempty"`
+	LeftLocked                         []string           `json:",omitempty"` // goes with Leave
+	Holdings                           []PartitionHolding `json:",omitempty"`
 }
 
 // ApplyTo returns the return t after the change, apart from its Holdings.
 func (c ReturnChange) ApplyTo(t Target) Target {
 	r := *t.Return
-	if len(c.Decisions) > 0 && !r.Fenced {
-		r.Decisions = maps.Collect(maps.All(r.Decisions))
-		maps.Copy(r.Decisions, c.Decisions)
-	}
 	r.SwitchesOver = r.SwitchesOver || c.SwitchOver
 	r.ReadsBack = r.ReadsBack || r.SwitchesOver || c.ReadBack
 	r.Commits = max(r.Commits, c.Commits)
-	if c.Fence {
-		r.Fenced = true
-		t.Adopted = slices.Clone(t.Adopted)
-		for i, adopted := range t.Adopted {
-			t.Adopted[i].Decided = c.Decided[adopted.Name]
-		}
-	}
+	r.Fenced = r.Fenced || c.Fence
 	if c.Leave {
 		r.Left = true
 		r.LeftLocked = c.LeftLocked

@@ -34,9 +34,7 @@ type AdoptedTopic struct {
 	// ByReturn means that a return adopts it. FedEpochs then has the last leader epoch of each partition's mirrored
 	// records.
 	ByReturn bool `json:"handedBack,omitempty"`
-	// Decided has this cluster's configs that it gets when a return releases it. It keeps its other ones.
-	Decided map[string]string `json:"decided,omitempty"`
-	// Interim has those of them that it needs to store the copy, and gets with the lock. Replaced has its own values.
+	// Interim has the configs that it needs to store the copy, and gets with the lock. Replaced has its own values.
 	Interim map[string]string `json:"interim,omitempty"`
 	// Refills means that it takes a longer retention, and so gets back the records that it has deleted.
 	Refills bool `json:"refills,omitempty"`
@@ -103,8 +101,6 @@ type ReverseOptions struct {
 	NoTarget bool `json:"noTarget,omitempty"`
 	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics are selected.
 	Topics []string `json:"topics,omitempty"`
-	// CopyACLs makes a return copy this cluster's ACLs.
-	CopyACLs bool `json:"copyAcls,omitempty"`
 	// Rehearse makes a plan check a later return, if the mirror has no target and nothing has failed over.
 	Rehearse bool `json:"rehearse,omitempty"`
 }

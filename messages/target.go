@@ -8,6 +8,8 @@ package messages
 import (
 	"cmp"
 	"encoding/binary"
+	"fmt"
+	"hash/fnv"
 	"slices"
 	"strconv"
 )
@@ -233,6 +235,15 @@ func (c TargetCopy) String() string {
 	return c.Setting.String()
 }
 
+// Hash returns a 64-bit FNV-1a hash that identifies the copy. It is stored, and must not change.
+func (c TargetCopy) Hash() int64 {
+	a, s := c.ACL, c.Setting
+	h := fnv.New64a()
+	_, _ = fmt.Fprintf(h, "%d %d %q %q %q %d %d %d %q %q %q %q", a.Type, a.Pattern, a.Name, a.Principal, a.Host,
+		a.Operation, a.Permission, s.Kind, s.Name, s.Key, s.Entity.User.Name, s.Entity.ClientID.Name)
+	return int64(h.Sum64())
+}
+
 // Compare defines a total order on copies.
 func (c TargetCopy) Compare(o TargetCopy) int {
 	return cmp.Or(c.Setting.Compare(o.Setting), c.ACL.Compare(o.ACL))
@@ -311,10 +322,10 @@ const (
 	TargetReclaim TargetAction = "reclaim"
 	// TargetReadBack begins the comparison of a return's copy. The applications keep running.
 	TargetReadBack TargetAction = "read-back"
-	// TargetSwitchover adds decisions to a return, and has its topics moved as soon as the copy is verified. It does
-	// nothing once this cluster rejects writes to them.
+	// TargetSwitchover has the topics of a return moved as soon as the copy is verified. It does nothing once this
+	// cluster rejects writes to them.
 	TargetSwitchover TargetAction = "switchover"
-	// TargetPlanSwitchover compares the clusters of a return again, as if it had the decisions. It changes nothing.
+	// TargetPlanSwitchover compares the clusters of a return again. It changes nothing.
 	TargetPlanSwitchover TargetAction = "plan-switchover"
 )
 
@@ -375,8 +386,6 @@ type TargetRequest struct {
 	// Reverse makes a plan or an addition first turn the present target into the source. Config may then be empty, if
 	// the mirror has kept the settings of its source from an earlier reversal.
 	Reverse *ReverseOptions `json:"reverse,omitempty"`
-	// Decisions applies to a switchover, and to a request with Reverse that concerns a return.
-	Decisions Decisions `json:"decisions,omitempty"`
 
 	// LockOutWriters lets a plan or an addition lock topics that clients still use on the target.
 	LockOutWriters bool `json:"lockOutWriters,omitempty"`
@@ -398,8 +407,6 @@ type TargetReport struct {
 	// mirror's source.
 	Reversal *ReversalReport `json:"reversal,omitempty"`
 	Verdict
-	// Differences is set in the plan of a return. While one runs, it has those that need a decision.
-	Differences []Difference `json:"differences,omitempty"`
 	// Ready means that a return has caught up, so that a switchover would soon pause writes.
 	Ready bool `json:"ready,omitempty"`
 	// Verified means that the read-back of a return keeps up, and that a switchover would pause writes at once.

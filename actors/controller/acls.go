@@ -99,6 +99,7 @@ func (p *aclPlanner) deleteACLs(c messages.DeleteACLs) {
 				if !removed[s.ID] {
 					removed[s.ID] = true
 					p.addRecords(metadata.RemoveACLRecord(s.ID))
+					noteRevoked(p.draft, s.Mirrors, messages.TargetCopy{ACL: s.ACL})
 				}
 			}
 		}

@@ -172,3 +172,32 @@ func TestLocalPasswordRemovesTheImportedCredentialOfTheOtherMechanism(t *testing
 	require.NotContains(t, w.img.ScramUsers(), metadata.ScramUser{Name: "imported", Mechanism: messages.ScramSHA512})
 	require.Empty(t, w.img.SettingsOf("m"))
 }
+
+func TestMirrorRemembersTheCopiesThatAnOperatorDeletes(t *testing.T) {
+	w := newFixture(t)
+	w.createMirror("m")
+	follow := messages.FollowACLs{Mirror: "m"}
+	for _, name := range []string{"a", "b", "gone"} {
+		follow.Changes = append(follow.Changes, messages.ACLChange{ACL: actortest.ReadACL(name)})
+	}
+	w.mustRun(follow)
+	w.mustRun(messages.FollowACLs{Mirror: "m", Changes: []messages.ACLChange{{ACL: follow.Changes[2].ACL, Gone: true}}})
+	w.mustRun(messages.CreateACLs{Entries: []messages.ACL{actortest.ReadACL("local")}})
+	quota := messages.QuotaSetting(namedUser("u"), messages.QuotaProduceRate)
+	w.mustRun(messages.FollowSettings{
+		Mirror: "m", Changes: []messages.SettingChange{{Setting: quota, Value: messages.SettingValue{Limit: 1}}},
+	})
+	require.Nil(t, w.img.Mirror("m").State.Revoked)
+
+	w.mustRun(messages.DeleteACLs{Filters: []messages.ACLFilter{filterByResourceType(messages.ACLTopic)}})
+	w.mustRun(messages.AlterClientQuotas{
+		Entries: []messages.QuotaEntry{{Entity: quota.Entity, Values: []messages.QuotaValue{{Key: quota.Key}}}},
+	})
+	require.Equal(t, &[]int64{
+		messages.TargetCopy{
+			ACL: actortest.ReadACL("a"),
+		}.Hash(),
+		messages.TargetCopy{ACL: actortest.ReadACL("b")}.Hash(),
+		messages.TargetCopy{Setting: quota}.Hash(),
+	}, w.img.Mirror("m").State.Revoked)
+}

@@ -8,6 +8,7 @@ import (
 	"kagami/internal/plural"
 	"kagami/internal/security/secrets"
 	"kagami/messages"
+	"kagami/messages/wire"
 	"kagami/persistence/metadata"
 )
 
@@ -129,6 +130,30 @@ func (p *clientPlanner) writeSetting(ch messages.SettingChange) error {
 func takeOver(out *draft, s messages.Setting) {
 	if len(out.img.Owners(s).Mirrors) > 0 {
 		out.addRecords(metadata.OwnersRecord(s, metadata.Ownership{}))
+		noteRevoked(out, out.img.Owners(s).Mirrors, messages.TargetCopy{Setting: s})
+	}
+}
+
+// revokedMax limits [metadata.MirrorState].Revoked. A return leaves the earlier items on its target.
+const revokedMax = 2000
+
+// noteRevoked adds an item to the [metadata.MirrorState].Revoked of the mirrors that have copied it.
+func noteRevoked(out *draft, mirrors []string, item messages.TargetCopy) {
+	if item.Setting.Kind == messages.SettingCredential { // a return copies none
+		return
+	}
+	for _, mirror := range mirrors {
+		at := slices.IndexFunc(out.records, func(r metadata.Record) bool {
+			state, isState := r.(*wire.MirrorStateRecord)
+			return isState && state.MirrorName == mirror
+		})
+		if at < 0 {
+			at = len(out.records)
+			out.addRecords(metadata.MirrorStateRecord(mirror, out.img.Mirror(mirror).State))
+		}
+		if state, isState := out.records[at].(*wire.MirrorStateRecord); isState {
+			state.Revoked = append(state.Revoked[max(0, len(state.Revoked)+1-revokedMax):], item.Hash())
+		}
 	}
 }
 

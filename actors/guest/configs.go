@@ -16,9 +16,6 @@ import (
 
 // This file decides how the target's configs affect the copied topics.
 
-// SegmentBytesMin is the lowest segment.bytes since Kafka 4.0.
-const SegmentBytesMin = 1 << 20
-
 // The results of [ConfigHarm], which say what harm the target's value of a config does compared with this cluster's.
 const (
 	DeletesRecords = "the target deletes records that Kagami keeps"
@@ -188,7 +185,7 @@ func PlanTopic(
 	if configs[config.CompressionType] == "" && defaults.String(config.CompressionType) != unchanged {
 		configs[config.CompressionType] = unchanged
 	}
-	configs[config.SegmentBytes] = strconv.Itoa(max(local.Int(config.SegmentBytes), SegmentBytesMin))
+	configs[config.SegmentBytes] = strconv.Itoa(max(local.Int(config.SegmentBytes), config.SegmentBytesMin))
 	minISR = defaults.Int(config.MinInsyncReplicas)
 	switch here, onSource := local.Int(config.MinInsyncReplicas), SourceMinISR(t); {
 	case t.Configs[config.MinInsyncReplicas] != "" && here <= int(replicas):

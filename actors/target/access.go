@@ -45,7 +45,7 @@ func (r accessReader) read(ctx context.Context, topics []string) (v feed.AccessV
 	if err != nil && !v.NoAuthorizer {
 		return v, err
 	}
-	if len(v.Source.ACLs)+len(v.Source.Settings)+len(r.target.Copies) == 0 {
+	if len(v.Source.ACLs)+len(v.Source.Settings)+len(r.target.Copies) == 0 && r.target.Return == nil {
 		return v, nil
 	}
 
@@ -130,6 +130,13 @@ func copiedGrants(image *metadata.Image, mirror string) feed.Grants {
 		}
 	}
 	return g
+}
+
+func describeACLs(acls []messages.ACL) (lines []string) {
+	for _, acl := range acls {
+		lines = append(lines, acl.String())
+	}
+	return lines
 }
 
 // privilegedUsers returns the known user names with which the target's brokers and the guest authenticate to the

@@ -12,7 +12,6 @@
 //	run.go      the actor, and what it observes
 //	job.go      what is stored and served for a mirror's target
 //	return*.go  the actions that only a return has
-//	differences*.go  the configs and ACLs about which a return needs decisions
 //	execute.go  the actions
 //	serve.go    the responses to the target's brokers
 //	users.go    the SCRAM users that the target lacks

@@ -48,7 +48,7 @@ func (r *run) execute(ctx context.Context, action feed.Action) {
 		a.Err = r.verify(ctx, a)
 	case *feed.RaiseEpochs:
 		r.raiseEpochs(ctx, a)
-	case *feed.CheckReturn, *feed.SettleLogs, *feed.CopyGroups, *feed.Inspect, *feed.CopyACLs:
+	case *feed.CheckReturn, *feed.SettleLogs, *feed.CopyGroups, *feed.Inspect, *feed.CopyAccess:
 		r.executeForReturn(ctx, action)
 	default:
 		r.executeBriefly(ctx, action)

@@ -27,9 +27,11 @@ type mirrorJob struct {
 	run     *run
 	mirrors Mirrors
 
-	// topics caches the plan of each local topic. The plans were made with policy.
-	topics map[*metadata.Topic]feed.LocalTopic
-	policy *guest.Policy
+	// topics caches the plan of each local topic. The plans were made with policy, and with excluded as the mirror's
+	// mirror.topic.properties.exclude.
+	topics   map[*metadata.Topic]feed.LocalTopic
+	policy   *guest.Policy
+	excluded string
 	// progress is the compiled mirror.progress.topics of mirror.
 	progress *messages.Patterns
 	mirror   *metadata.Mirror
@@ -87,7 +89,10 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 	stored := j.Stored(image)
 	seen := j.run.observations()
 	topics := image.TopicsOf(stored)
-	if j.topics == nil || seen.policy != j.policy || len(j.topics) > 2*len(topics) {
+	mirror := cmp.Or(image.Mirror(stored.Mirror), &metadata.Mirror{}).Configs
+	excluded := config.MirrorValues(mirror).String(config.MirrorTopicPropertiesExclude)
+	if j.topics == nil || seen.policy != j.policy || excluded != j.excluded || len(j.topics) > 2*len(topics) {
+		j.excluded = excluded
 		j.topics = map[*metadata.Topic]feed.LocalTopic{}
 		j.policy = seen.policy
 	}
@@ -103,6 +108,7 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 				local.PlannedTopic, local.MinISR = j.run.node.PlanTopic(t, replicas, j.policy.Defaults)
 				if adopted := stored.Adoption(t.Name, stored.Topic(t).TargetID); adopted != nil && adopted.ByReturn {
 					keepOwnConfigs(&local, *adopted, *j.policy)
+					local.Followed = feed.FollowConfigs(t.Configs, mirror, j.policy.Defaults, adopted.Rewound)
 				}
 			}
 			j.topics[t] = local
@@ -223,7 +229,7 @@ func partitionsOf(topics []*metadata.Topic) (partitions []messages.TopicPartitio
 // target keeps of its earlier records.
 func keepOwnConfigs(t *feed.LocalTopic, adopted messages.AdoptedTopic, policy guest.Policy) {
 	const key = config.MinInsyncReplicas
-	t.MinISR, _ = strconv.Atoi(cmp.Or(adopted.Decided[key], adopted.Replaced[key], policy.Defaults.String(key)))
+	t.MinISR, _ = strconv.Atoi(cmp.Or(adopted.Replaced[key], policy.Defaults.String(key)))
 	switch {
 	case adopted.Compacted:
 		t.Configs = map[string]string{config.CleanupPolicy: "compact"}
@@ -273,6 +279,10 @@ func (r *run) watchPolicy(ctx context.Context) {
 			dueAt = r.node.Clock.Now().Add(policyInterval)
 		}
 	}
+}
+
+func (r *run) readPolicy(ctx context.Context) (guest.Policy, error) {
+	return guest.ReadPolicy(ctx, r.conn.Cluster, r.conn.Controller, guest.Hosts(r.view.Brokers()))
 }
 
 // hasNewHost reports whether a host has started, and so may have other settings.

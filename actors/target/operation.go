@@ -85,7 +85,6 @@ func givenOptions(req messages.TargetRequest) []cycle.Option {
 	if req.Reverse != nil {
 		reverse = *req.Reverse
 	}
-	sides := slices.Collect(maps.Values(req.Decisions))
 	return slices.Concat(
 		cycle.OptionTarget.If(len(req.Config) > 0 && hasOnlyAddress(req.Config)),
 		cycle.OptionTargetConfig.If(!hasOnlyAddress(req.Config)),
@@ -97,9 +96,6 @@ func givenOptions(req messages.TargetRequest) []cycle.Option {
 		cycle.OptionExclude.If(len(reverse.Exclude) > 0),
 		cycle.OptionMirrorConfig.If(len(reverse.SourceConfig) > 0),
 		cycle.OptionNoTarget.If(reverse.NoTarget),
-		cycle.OptionACLs.If(reverse.CopyACLs),
-		cycle.OptionKeepKagami.If(slices.Contains(sides, messages.KeepKagami)),
-		cycle.OptionKeepTarget.If(slices.Contains(sides, messages.KeepTarget)),
 	)
 }
 
@@ -121,11 +117,9 @@ func (s *Service) optionsInEffect(image *metadata.Image, req messages.TargetRequ
 
 	configs, _ := metadata.OpenConfigs(s.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	isNew := func(pattern string) bool { return !slices.Contains(m.Patterns().Exclude, pattern) }
-	back := image.Return(req.Mirror)
 	return slices.Concat(options,
 		cycle.OptionExclude.If(!slices.ContainsFunc(req.Reverse.Exclude, isNew)),
 		cycle.OptionMirrorConfig.If(maps.Equal(connectionOf(req.Reverse.SourceConfig), connectionOf(configs))),
 		cycle.OptionNoTarget.If(!standing.Feeds()),
-		cycle.OptionACLs.If(back != nil && back.Return.CopyACLs),
 	)
 }

@@ -188,15 +188,14 @@ func (p *planner) check(ctx context.Context) {
 	p.PlanGuest(ctx)
 	view, _ := p.View.Snapshot()
 	p.report.ReplicationFactor = feed.ReplicationFactor(p.report.Target, view, p.Policy.DefaultReplicas())
+	if p.req.Reverse != nil && p.req.Dedicated == nil {
+		p.report.Dedicated = p.isDedicatedByDefault(view)
+	}
 	if p.returning != nil {
 		p.checkReturn(ctx, topics)
 		return
 	}
 
-	if p.req.Reverse != nil && p.req.Dedicated == nil {
-		dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
-		p.report.Dedicated = slices.Contains(dedicated, p.Description.ClusterID)
-	}
 	p.planTopics(ctx, topics)
 	p.Passed("the groups", p.checkGroups(ctx, names))
 	p.Passed("the ACLs and quotas", p.checkAccess(ctx, names))
@@ -210,6 +209,23 @@ func (p *planner) check(ctx context.Context) {
 	if err != nil {
 		p.Survey.Users.Err = err.Error()
 	}
+}
+
+// isDedicatedByDefault returns the choice that the target had when it was last fed. The source of a return is also
+// dedicated if it has no topics at all, because it has then been rebuilt, and gets the ACLs back that it had.
+func (p *planner) isDedicatedByDefault(view *kraft.Snapshot) bool {
+	if p.returning != nil {
+		planned := p.plannedReturn()
+		if previous := p.image.Return(p.req.Mirror); previous != nil && !previous.IsFenced() &&
+			previous.ClusterID == planned.ClusterID {
+			return previous.Dedicated
+		}
+		if planned.IsSource(p.image.Mirror(p.req.Mirror)) && len(ownTopics(view, planned)) == 0 {
+			return true
+		}
+	}
+	dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
+	return slices.Contains(dedicated, p.Description.ClusterID)
 }
 
 func (p *planner) selectTopics() (topics []*metadata.Topic) {
@@ -267,13 +283,18 @@ func (p *planner) checkGroups(ctx context.Context, topics []string) error {
 	return p.SurveyGroups(ctx, append(local, kraft.Group{Name: messages.OriginalsGroup}))
 }
 
-// checkAccess finds out which of the source's ACLs and quotas would not be copied to the target.
-func (p *planner) checkAccess(ctx context.Context, topics []string) error {
+// noteOwnUsers sets [messages.Target].OwnUsers.
+func (p *planner) noteOwnUsers(ctx context.Context) {
 	users, _ := p.Cluster.ScramUsers(ctx) // the check of the users reports a failure
 	for u := range users {
 		p.report.OwnUsers = append(p.report.OwnUsers, u.Name)
 	}
 	p.report.OwnUsers = slices.Compact(slices.Sorted(slices.Values(p.report.OwnUsers)))
+}
+
+// checkAccess finds out which of the source's ACLs and quotas would not be copied to the target.
+func (p *planner) checkAccess(ctx context.Context, topics []string) error {
+	p.noteOwnUsers(ctx)
 	view, _ := p.View.Snapshot()
 	p.report.Phase = messages.TargetFeeding
 	defer func() { p.report.Phase = "" }()
@@ -308,25 +329,28 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 	for _, c := range p.copies {
 		access.Copies[c.TargetCopy] = c.State
 	}
-	changes := access.Plan()
+	p.surveyAccess(access, access.Plan(), tenantTopics(p.image, view, reader.target))
+	p.Survey.Access.OwnGrants = access.OwnGrants()
+	p.Survey.Access.OwnDenials = describeACLs(access.OwnDenials())
+	return nil
+}
+
+// surveyAccess sets the fields of [plan.Access] that all operations find in the same way.
+func (p *planner) surveyAccess(access feed.Access, changes feed.AccessPlan, ownTopics []string) {
 	p.Survey.Access = plan.Access{
-		ACLs:             views.There.ACLs,
-		Enforced:         !views.NoAuthorizer,
+		ACLs:             access.There.ACLs,
+		Enforced:         !access.NoAuthorizer,
 		MayAllowEveryone: p.Policy.MayAllowEveryone,
 		Dedicated:        p.report.Dedicated,
-		OwnTopics:        tenantTopics(p.image, view, reader.target),
-		OwnGrants:        access.OwnGrants(),
-		OwnDenials:       access.OwnDenials(),
-		HasCopies:        len(views.Source.ACLs)+len(views.Source.Settings) > 0,
+		OwnTopics:        ownTopics,
+		HasCopies:        len(access.Source.ACLs)+len(access.Source.Settings) > 0,
 		CreatesACLs:      len(changes.Create) > 0,
 		Findings:         changes.Findings,
 	}
-
 	for _, w := range changes.Withheld {
 		withheld := plan.Withheld{Item: w.TargetCopy.String(), Reason: w.Reason}
 		p.Survey.Access.Withheld = append(p.Survey.Access.Withheld, withheld)
 	}
-	return nil
 }
 
 // ownTopics returns the sorted names of the target's topics that are neither internal nor copies of the feed t.
@@ -353,8 +377,8 @@ func (r *run) snapshot() (*kraft.Snapshot, error) {
 	return view, nil
 }
 
-func (s *Service) localOwnTopics(_ context.Context, mirror string) ([]string, error) {
-	r, err := s.runOf(mirror)
+func (s *Service) localOwnTopics(_ context.Context, id string) ([]string, error) {
+	r, err := s.runByID(id)
 	if err != nil {
 		return nil, err
 	}
@@ -410,14 +434,11 @@ func (s *Service) replaceSettings(
 		return none, err
 	}
 	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, TargetOptions: options}
-	if t.Return != nil && !t.Return.Fenced && len(req.Decisions) > 0 {
-		change.Return = &messages.ReturnChange{Decisions: req.Decisions}
-	}
 
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
 	survey.Fed = &t.Target
 	if change.Dedicated != nil && *change.Dedicated {
-		own, err := guest.CallNode(ctx, s.node, ownTopicsCall, s.node.Store.Image().Controller(), t.Mirror)
+		own, err := guest.CallNode(ctx, s.node, ownTopicsCall, s.node.Store.Image().Controller(), t.ID)
 		if err != nil {
 			return none, fmt.Errorf("find the target's own topics: %w", err)
 		}
@@ -443,7 +464,7 @@ func (s *Service) replaceSettings(
 		}
 	}
 
-	isNew := options != messages.TargetOptions{} || change.Connection != nil || change.Return != nil
+	isNew := options != messages.TargetOptions{} || change.Connection != nil
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {

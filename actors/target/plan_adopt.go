@@ -30,8 +30,8 @@ type candidate struct {
 	// found and counts each have one element for each leader.
 	found  []*feed.Adoption
 	counts []feed.Counts
-	// differences has the configs that differ, in a return.
-	differences []messages.Difference
+	// returned has the config overrides that it has after a return, or is nil.
+	returned map[string]string
 }
 
 // planAdoptions works out what the target keeps of the topics that it has.
@@ -357,6 +357,9 @@ func (p *planner) compareConfigs(c *candidate) {
 }
 
 func (c *candidate) finalConfigs() map[string]string {
+	if c.returned != nil {
+		return c.returned
+	}
 	configs := maps.Clone(c.Configs)
 	maps.Copy(configs, c.adopted.Kept)
 	return configs

@@ -1,11 +1,10 @@
 package target
 
-// A return has the plan of any target. This file has what differs: its topics keep their configs on the target unless
-// the operator decides otherwise, and their history is that of a failover to this cluster.
+// A return has the plan of any target. This file has what differs: its topics get their configs only with their
+// release, and their history is that of a failover to this cluster.
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -50,8 +49,7 @@ func (s *Service) startReturn(
 	}
 	defer p.Close()
 
-	p.report.Return = &messages.Return{CopyACLs: req.Reverse.CopyACLs, Decisions: req.Decisions}
-	p.report.Return.PlannedAt = p.image.Offset()
+	p.report.Return = &messages.Return{PlannedAt: p.image.Offset()}
 	p.selectReturned(topics)
 	p.run(ctx, p.check)
 	summary := &messages.ReversalReport{
@@ -172,13 +170,12 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 		p.Passed("the changes of the target's topics", p.tryChanges(ctx))
 		p.Passed("the logs", p.planPartitions(ctx))
 		p.Passed("the groups", p.checkReturnedGroups(ctx))
+		p.Passed("the ACLs and quotas", p.checkReturnedAccess(ctx))
 	} else {
-		p.Survey.Skip("the groups", "a comparison of the topics")
+		p.Survey.Skip("the groups and the ACLs", "a comparison of the topics")
 	}
 
-	p.Passed("the ACLs", p.planACLs(ctx))
 	p.checkUsers(ctx)
-	p.checkDecided()
 	found := &p.Survey.Selection
 	m := p.image.Mirror(p.req.Mirror)
 	toSource := p.plannedReturn().IsSource(m)
@@ -287,57 +284,12 @@ func (p *planner) checkReturnedGroups(ctx context.Context) error {
 	return nil
 }
 
-// planACLs adds the ACLs that only one cluster has to the plan.
-func (p *planner) planACLs(ctx context.Context) error {
-	theirs, err := guest.ReadACLs(ctx, p.Cluster)
-	p.Survey.Access.ACLs = theirs
-	switch {
-	case err != nil && p.report.Return.CopyACLs:
-		return fmt.Errorf("ACLs cannot be copied to the target: %w", err)
-	case errors.Is(err, fetch.ErrSecurityDisabled):
-		p.Survey.Access.Unenforced = true
-	case err != nil:
-		return err
-	case p.HasAuthorizer():
-		changes := compareACLs(p.image, p.plannedReturn(), theirs, p.Policy)
-		p.report.Differences = append(p.report.Differences, changes.differences...)
-	}
-	return nil
-}
-
-// checkUsers lists this cluster's SCRAM users that cannot log in to the target. A return does not copy
-// them, because Kafka's admin API needs the password.
+// checkUsers lists the SCRAM users of the applications that cannot log in to the target. A return does not copy them,
+// because Kafka's admin API needs the password.
 func (p *planner) checkUsers(ctx context.Context) {
-	ours := p.image.ScramUsers()
-	if len(ours) == 0 {
-		return
-	}
-
-	theirs, err := p.Cluster.ScramUsers(ctx)
-	if err != nil {
-		p.Survey.Users.Err = kraft.Explain(err)
-		return
-	}
-
-	var missing []string
-	for _, u := range ours {
-		if _, ok := theirs[messages.CredentialSetting(u.Name, u.Mechanism)]; !ok {
-			missing = append(missing, fmt.Sprintf("%s (%s)", u.Name, u.Mechanism))
-		}
-	}
+	missing, err := missingOn(ctx, p.Cluster, returningUsers(p.Service, p.Settings, p.report.Target))
 	p.Survey.Users.Missing = missing
-}
-
-// checkDecided compares the decisions with the differences.
-func (p *planner) checkDecided() {
-	names := map[string]bool{}
-	for _, d := range p.report.Differences {
-		names[d.Name] = true
+	if err != nil {
+		p.Survey.Users.Err = err.Error()
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.req.Decisions)) {
-		if !names[name] && !isPattern(name) {
-			p.Survey.UnusedDecisions = append(p.Survey.UnusedDecisions, name)
-		}
-	}
-	p.Survey.Undecided = plan.Names(undecided(p.report.Differences))
 }

@@ -8,6 +8,7 @@ import (
 	"kagami/actors/guest"
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
+	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/messages/wire"
 	"kagami/persistence/metadata"
@@ -105,5 +106,42 @@ func TestOnlyTheUsersOfApplicationsAreNeededAfterAReturn(t *testing.T) {
 			}
 		}
 		require.Equal(t, want, got, writer)
+	}
+}
+
+func TestReturnPreparesTheCopyForTheConfigsThatFollow(t *testing.T) {
+	for _, row := range []struct {
+		key, own, local           string
+		isKept                    bool // the config does not follow
+		deletes, refills, interim bool
+	}{
+		{key: "retention.ms", own: "60000", local: "-1", refills: true},
+		{key: "retention.ms", own: "-1", local: "60000", deletes: true},
+		{key: "retention.ms", own: "60000", local: "-1", isKept: true},
+		{key: "retention.bytes", own: "1000", local: "2000", refills: true},
+		{key: "cleanup.policy", own: "delete", local: "compact", deletes: true, refills: true},
+		{key: "cleanup.policy", own: "compact,delete", local: "delete"},
+		{key: "segment.bytes", own: "1048576", local: "1073741824", interim: true},
+		{key: "segment.bytes", own: "10485760", local: "1073741824"},
+	} {
+		local := map[string]string{row.key: row.local}
+		c := &candidate{own: map[string]string{row.key: row.own}, returned: local, surveyed: &plan.Topic{}}
+		c.adopted.Replaced = map[string]string{}
+		if row.isKept {
+			c.returned = c.own
+		}
+		(&planner{Plan: &guest.Plan{}}).compareConfigs(c)
+		c.prepareCopy(
+			config.TopicValues(c.own, nil),
+			config.TopicValues(c.returned, nil),
+			config.TopicValues(local, nil),
+		)
+
+		require.Equal(t, !row.isKept, len(c.surveyed.ConfigChanges) == 1, row)
+		require.Equal(t, row.isKept, len(c.surveyed.KeptConfigs) == 1, row)
+		require.Equal(t, row.deletes, c.surveyed.DeletingConfig == row.key, row)
+		require.Equal(t, row.refills, c.adopted.Refills, row)
+		require.Equal(t, row.interim, c.adopted.Interim[row.key] == row.local, row)
+		require.Equal(t, row.interim, c.adopted.Replaced[row.key] == row.own, "an abort restores it")
 	}
 }

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"kagami/actors/guest"
-	"kagami/fetch"
 	"kagami/fetch/kraft"
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
@@ -124,26 +124,46 @@ func (p *planner) surveyReturned(c *candidate, t *metadata.Topic) {
 		return
 	}
 
-	// Unlike a broker's response, the overrides in the metadata log cannot be out of date.
-	reported := fetch.TopicConfigs{Overrides: c.own, Defaults: r.configs[t.Name].Defaults}
-	theirs := withoutLock(reported, *adopted, p.Policy)
-	c.differences = compareConfigs(adopted, p.TopicValues(t), p.Overrides(t), theirs, p.req.Decisions)
-	prepareCopy(adopted, c.differences)
-	for key := range adopted.Interim {
+	mirror := p.image.Mirror(p.req.Mirror)
+	c.returned = feed.FollowConfigs(p.Overrides(t), mirror.Configs, p.Policy.Defaults, adopted.Rewound).Apply(c.own)
+	maps.DeleteFunc(c.returned, func(key, _ string) bool { // the target does not support it
+		_, isOwn := c.own[key]
+		_, isSet := r.configs[t.Name].Overrides[key]
+		_, hasDefault := r.configs[t.Name].Defaults[key]
+		return !isOwn && !isSet && !hasDefault
+	})
+	p.compareConfigs(c)
+
+	own := config.TopicValues(c.own, p.Policy.Configs)
+	c.prepareCopy(own, config.TopicValues(c.returned, p.Policy.Configs), p.TopicValues(t))
+	s.ShorterLimit = guest.ShorterLimit(mirror, own, p.Overrides(t))
+	keepOwnConfigs(&c.LocalTopic, *adopted, p.Policy)
+	s.MinISR = c.MinISR
+}
+
+// prepareCopy makes sure that the target gets all records that it is to keep, and notes the configs with which it keeps
+// or accepts fewer than this cluster. It takes the topic's effective configs on the target before and after the return,
+// and here.
+func (c *candidate) prepareCopy(before, after, local config.Values) {
+	const key = config.SegmentBytes
+	if guest.ConfigHarm(key, local, before.String(key)) != "" {
+		c.adopted.Interim = map[string]string{key: strconv.Itoa(max(local.Int(key), config.SegmentBytesMin))}
 		if value, set := c.own[key]; set {
-			adopted.Replaced[key] = value
+			c.adopted.Replaced[key] = value
 		}
 	}
 
-	own := config.TopicValues(c.own, p.Policy.Configs)
-	s.ShorterLimit = guest.ShorterLimit(p.image.Mirror(p.req.Mirror), own, p.Overrides(t))
-	for _, key := range slices.Sorted(maps.Keys(adopted.Decided)) {
-		if guest.ConfigHarm(key, own, adopted.Decided[key]) == guest.DeletesRecords {
-			s.DeletingConfig = key
+	keptLess := func(key string) bool { return config.KeepsLess(key, before.String(key), after.String(key)) }
+	deletes := func(v config.Values) bool { return slices.Contains(v.List(config.CleanupPolicy), "delete") }
+	stopsDeleting := deletes(before) && !deletes(after)
+	c.adopted.Refills = keptLess(config.RetentionMs) || keptLess(config.RetentionBytes) || stopsDeleting
+
+	for _, key := range config.Topic().Names() {
+		if guest.ConfigHarm(key, local, after.String(key)) != "" {
+			c.surveyed.KeptConfigs = append(c.surveyed.KeptConfigs,
+				fmt.Sprintf("%s=%s instead of %s", key, after.String(key), local.String(key)))
 		}
 	}
-	keepOwnConfigs(&c.LocalTopic, *adopted, p.Policy)
-	s.MinISR = c.MinISR
 }
 
 // completeForReturn corrects the comparison of a partition.
@@ -181,16 +201,16 @@ func olderAtRisk(t *plan.Topic, a *feed.Adoption, start int64) int64 {
 	return max(0, end-a.Start)
 }
 
-// tryChanges finds out whether the target would accept the decided configs and the new partitions.
+// tryChanges finds out whether the target would accept the changed configs and the new partitions.
 func (p *planner) tryChanges(ctx context.Context) error {
 	changes := feed.ConfigChanges{}
+	for _, c := range p.returning.candidates {
+		there, _ := p.View.Topic(c.Name)
+		if len(c.surveyed.ConfigChanges) > 0 && p.Survey.Admits(c.surveyed) {
+			changes[c.Name] = feed.ReleasingChanges(c.returned, there)
+		}
+	}
 	for _, t := range p.report.Adopted {
-		if len(t.Decided) > 0 {
-			changes[t.Name] = map[string]*string{}
-		}
-		for key, value := range t.Decided {
-			changes[t.Name][key] = &value
-		}
 		if count := int32(len(p.image.Topic(t.Name).Partitions)); t.Partitions < count {
 			if err := p.Controller.CreatePartitions(ctx, t.Name, count, true); err != nil {
 				return err
@@ -200,7 +220,7 @@ func (p *planner) tryChanges(ctx context.Context) error {
 	return p.Controller.SetConfigs(ctx, changes, true)
 }
 
-// planPartitions adds the topics that the feed is to create to the plan, and then the differences and all partitions.
+// planPartitions adds the topics that the feed is to create to the plan, and then all partitions.
 func (p *planner) planPartitions(ctx context.Context) error {
 	created := slices.Collect(maps.Keys(p.report.Replaced))
 	for _, t := range p.report.Planned {
@@ -217,7 +237,6 @@ func (p *planner) planPartitions(ctx context.Context) error {
 		if planned.Adoption(c.Name, c.adopted.TargetID) == nil || p.Survey.IsUnrelated(c.surveyed) {
 			continue
 		}
-		p.report.Differences = append(p.report.Differences, c.differences...)
 		for _, a := range c.found {
 			if a != nil {
 				planned.Partitions[a.Host.TopicPartition] = p.planPartition(c, a)

@@ -32,7 +32,6 @@ type news struct {
 	Standby    standbyVersion
 	Resurveyed int    // see resurveyCall
 	Doubt      string // see [protection.Target]
-	Undecided  int    // see [protection.Return]
 }
 
 type standbyVersion struct {
@@ -56,7 +55,6 @@ func (s *Service) localNews(_ context.Context, id string) (news, error) {
 	}
 	if r.first.Return != nil {
 		n.Findings = slices.Concat(n.Findings, r.seen.compared.findings)
-		n.Undecided = len(r.seen.compared.undecided)
 		return n, nil
 	}
 

@@ -25,9 +25,6 @@ func addCopies(report *messages.TargetReport, status feed.ReturnStatus, seen obs
 		report.Ready = false
 		report.Problem = cmp.Or(report.Problem, seen.doubt)
 	}
-	if t.Feeds() && seen.compared.revision == t.Revision { // otherwise they may just have been decided
-		report.Differences = seen.compared.undecided
-	}
 
 	for i := range report.Partitions {
 		row := &report.Partitions[i]
@@ -119,7 +116,6 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 		r.Problem = h.Problem
 		r.Ready = h.Return.Ready && t.Feeds()
 		r.Failed = h.Return.Failed
-		r.Undecided = h.Undecided
 	case now.Sub(h.at) >= feed.StalledAfter:
 		r.Problem = h.err.Error()
 	}

@@ -76,7 +76,7 @@ func (s *surveyor) takeRequests(ctx context.Context, topics []string) int {
 		defer cancel()
 		// The feed's own reading reports an error.
 		if s.first.Return != nil {
-			_, _ = s.compareClusters(ctx, nil)
+			_, _ = s.compareClusters(ctx)
 		} else {
 			_ = s.readAccess(ctx, &feed.ReadAccess{Topics: topics})
 		}

@@ -48,10 +48,8 @@ func (r *run) executeForReturn(ctx context.Context, action feed.Action) {
 		a.Err = r.copyGroups(ctx, a)
 	case *feed.Inspect:
 		a.Err = r.inspect(ctx, a)
-	case *feed.CopyACLs:
-		if a.Notes, a.Err = r.applyACLs(ctx); a.Err != nil {
-			a.Err = fmt.Errorf("the target is writable, but its ACLs are incomplete: %w", a.Err)
-		}
+	case *feed.CopyAccess:
+		a.Err = r.copyAccess(ctx, a)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fsm/feed"
+	"kagami/internal/config"
 	"kagami/internal/invariant"
 	"kagami/messages"
 	"kagami/messages/batch"
@@ -40,7 +41,7 @@ func (r *run) Read(ctx context.Context, req messages.FollowerFetch) (messages.Fo
 	c, err := readCopy(ctx, r.node, resp.Read.Stored, guest.ReadRequest{
 		Offset:     resp.Read.Offset,
 		End:        resp.Read.End,
-		MaxBytes:   min(req.MaxBytes, guest.SegmentBytesMin),
+		MaxBytes:   min(req.MaxBytes, config.SegmentBytesMin),
 		AtLeastOne: req.AtLeastOne,
 		Reader:     resp.Read.Stored.Reader,
 		Generation: &resp.Read.Generation,

@@ -23,8 +23,8 @@ import (
 // superviseInterval is how often a node with an unfinished target checks whether it is the controller.
 const superviseInterval = 200 * time.Millisecond
 
-// The requests that nodes send each other for a target. newsCall, reportCall and hostCountCall take its ID, and the
-// others that take a string take the mirror's name.
+// The requests that nodes send each other for a target. syncedCall, syncsCall and standbyCall take the mirror's name,
+// and the others that take a string take the target's ID.
 const (
 	logsCall      guest.LeaderCall[guest.PartitionRequest, feed.LocalLog] = "target.logs"
 	syncedCall    bus.Method[string, []string]                            = "target.synced-topics"
@@ -227,9 +227,7 @@ func (s *Service) Handle(
 	ctx context.Context, who messages.Requester, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {
 	image := s.node.Store.Image()
-	switch err := checkDecisions(req.Decisions); {
-	case err != nil:
-		return none, err
+	switch {
 	case image.Mirror(req.Mirror) == nil:
 		return none, fmt.Errorf("%w: %q", messages.ErrUnknownMirror, req.Mirror)
 	case *cmp.Or(req.ThrottleBytes, new(int64)) < 0 || req.ReplicationFactor < 0:
@@ -256,7 +254,7 @@ func (s *Service) Handle(
 	case t == nil:
 		return none, fmt.Errorf("%w: mirror %s has no target", messages.ErrResourceNotFound, req.Mirror)
 	case req.Action == messages.TargetPlanSwitchover:
-		return s.planSwitchover(ctx, t, req.Decisions), nil
+		return s.planSwitchover(ctx, t), nil
 	}
 
 	cmd, err := commandFor(t, req)
@@ -286,7 +284,6 @@ func commandFor(t *metadata.Target, req messages.TargetRequest) (messages.Comman
 			messages.ErrInvalidRequest)
 	case advancesReturn(req.Action):
 		change.Return = &messages.ReturnChange{ReadBack: true, SwitchOver: req.Action == messages.TargetSwitchover}
-		change.Return.Decisions = req.Decisions
 	case remove && req.Force && !t.Phase.Ended():
 		change.Phase = messages.TargetRemoved
 		change.Abandon = true

@@ -12,6 +12,7 @@ import (
 	"kagami/fetch/kraft"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
+	"kagami/internal/roles"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -144,23 +145,27 @@ func missingOn(ctx context.Context, cluster *kraft.Cluster, needed mechanismsByU
 	return missing, nil
 }
 
-// compareReturningUsers reports the users of a return's applications that could not authenticate to the target.
-func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
-	image := r.node.Store.Image()
-	configs := config.MirrorValues(cmp.Or(image.Mirror(r.first.Mirror), &metadata.Mirror{}).Configs)
+// returningUsers returns this cluster's SCRAM users that the applications of the return t may need.
+func returningUsers(node *guest.Service, settings kraft.Settings, t messages.Target) mechanismsByUser {
+	image := node.Store.Image()
+	configs := config.MirrorValues(cmp.Or(image.Mirror(t.Mirror), &metadata.Mirror{}).Configs)
 	// The controller has validated them.
 	excluded, _ := messages.CompilePatterns(configs.List(config.MirrorUsersExclude))
-	superUsers := config.ParseSuperUsers(r.node.NodeSettings().String(config.SuperUsers))
-	isApplication := applicationsOf(r.first.Topics, image.ACLs(), superUsers)
-	own := privilegedUsers(r.conn.Settings)
+	superUsers := config.ParseSuperUsers(node.NodeSettings().String(config.SuperUsers))
+	isApplication := applicationsOf(t.Topics, image.ACLs(), superUsers)
+	own := privilegedUsers(settings)
 	needed := mechanismsByUser{}
 	for _, u := range image.ScramUsers() {
 		if isApplication(messages.ACLUserPrefix+u.Name) && !excluded.Match(u.Name) && !slices.Contains(own, u.Name) {
 			needed[u.Name] = append(needed[u.Name], u.Mechanism)
 		}
 	}
+	return needed
+}
 
-	missing, err := missingOn(ctx, r.conn.Cluster, needed)
+// compareReturningUsers reports the users of a return's applications that could not authenticate to the target.
+func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
+	missing, err := missingOn(ctx, r.conn.Cluster, returningUsers(r.node, r.conn.Settings, r.stored().Target))
 	if err != nil {
 		text := "the SCRAM users of Kagami and the target cannot be compared: " + err.Error()
 		return []protection.Finding{{Kind: protection.KindUsersUnchecked, Text: text}}
@@ -170,17 +175,22 @@ func (r *run) compareReturningUsers(ctx context.Context) []protection.Finding {
 
 // applicationsOf returns a function that reports whether a principal may belong to an application of the topics. If the
 // ACLs do not tell, that is everyone but this cluster's administrators.
-func applicationsOf(topics []messages.TargetTopic, acls []metadata.StoredACL, superUsers []string) func(string) bool {
-	c := aclComparison{topics: topics, administrators: administratorsOf(acls)}
+func applicationsOf(topics []messages.TargetTopic, stored []metadata.StoredACL, superUsers []string) func(string) bool {
+	var acls []messages.ACL
+	for _, a := range stored {
+		acls = append(acls, a.ACL)
+	}
+	administrators := roles.Administrators(acls)
 	for _, principal := range superUsers {
-		c.administrators[principal] = true
+		administrators[principal] = true
 	}
 	granted := map[string]bool{}
-	for _, a := range acls {
-		if a.Type == messages.ACLTopic && a.Permission == messages.ACLAllow && c.servesApplications(a.ACL) {
+	for _, a := range roles.ApplicationGrants(acls) {
+		isCovered := func(t messages.TargetTopic) bool { return a.Covers(t.Name) }
+		if a.Type == messages.ACLTopic && slices.ContainsFunc(topics, isCovered) {
 			granted[a.Principal] = true
 		}
 	}
 	isOpen := len(granted) == 0 || granted[messages.ACLUserPrefix+messages.ACLWildcard]
-	return func(principal string) bool { return granted[principal] || (isOpen && !c.administrators[principal]) }
+	return func(principal string) bool { return granted[principal] || (isOpen && !administrators[principal]) }
 }

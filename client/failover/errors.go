@@ -17,8 +17,6 @@ var (
 	// ErrWrongDestination means that the selected topics cannot move to the cluster that the options name, or that the
 	// options leave the direction open. Nothing was changed.
 	ErrWrongDestination = errors.New("the topics cannot move there")
-	// ErrUndecided means that a return needs [SwitchoverOptions].Decisions. This cluster still accepts writes.
-	ErrUndecided = errors.New("a difference between the clusters needs a decision")
 	// ErrNotPermitted means that a check has found an ACL that the caller lacks. Nothing was changed.
 	ErrNotPermitted = errors.New("the user lacks a permission")
 	// ErrCannotRewind means that the time of a rewind is not available for some topics. Nothing was changed.

@@ -1,12 +1,10 @@
 package failover
 
 import (
-	"maps"
 	"slices"
 
 	"kagami/client"
 	"kagami/fsm/cycle"
-	"kagami/messages"
 )
 
 // given returns the options that o has, without consent.
@@ -20,12 +18,7 @@ func (o Options) given() []cycle.Option {
 }
 
 func (o SwitchoverOptions) given() []cycle.Option {
-	sides := slices.Collect(maps.Values(o.Decisions))
-	return slices.Concat(o.Options.given(), o.Explicit,
-		cycle.OptionReverse.If(o.Reverse != nil),
-		cycle.OptionKeepKagami.If(slices.Contains(sides, messages.KeepKagami)),
-		cycle.OptionKeepTarget.If(slices.Contains(sides, messages.KeepTarget)),
-	)
+	return slices.Concat(o.Options.given(), o.Explicit, cycle.OptionReverse.If(o.Reverse != nil))
 }
 
 // askTable fails if the cycle refuses a command for a topic of the operation. Without the coordinator's report, it

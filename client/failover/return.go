@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -54,7 +53,6 @@ type returnSwitchover struct {
 	cluster     returnCluster
 	clock       clock.Clock
 	status      client.MirrorStatus
-	decisions   messages.Decisions
 	quiet       time.Duration
 	findClients clientFinder
 	watch       activity
@@ -91,11 +89,7 @@ func (s *returnSwitchover) listClients(ctx context.Context, r messages.TargetRep
 }
 
 func (s *returnSwitchover) send(ctx context.Context, action messages.TargetAction) (messages.TargetReport, error) {
-	request := messages.TargetRequest{Action: action, Mirror: s.Mirror, Return: true}
-	if action != messages.TargetStatus {
-		request.Decisions = s.decisions
-	}
-	return s.cluster.Target(ctx, request)
+	return s.cluster.Target(ctx, messages.TargetRequest{Action: action, Mirror: s.Mirror, Return: true})
 }
 
 // begin checks the user's permissions, and has the clusters compared.
@@ -111,16 +105,10 @@ func (s *returnSwitchover) begin(ctx context.Context) (r messages.TargetReport, 
 
 // checkReturn fails if waiting cannot finish the return, or if a switchover that has not begun would harm applications.
 func checkReturn(r messages.TargetReport) error {
-	var failed, undecided []string
+	var failed []string
 	for _, p := range r.Partitions {
 		if p.Failed {
 			failed = append(failed, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, p.Problem))
-		}
-	}
-	for _, d := range r.Differences {
-		if d.Keep == "" {
-			undecided = append(undecided, fmt.Sprintf("%s: %s is %q on Kagami and %q on the target: %s",
-				d.Name, cmp.Or(d.ACL, "it"), d.Kagami, d.Target, d.Harm))
 		}
 	}
 	switch {
@@ -131,14 +119,6 @@ func checkReturn(r messages.TargetReport) error {
 	case len(failed) > 0:
 		return newError(ErrWouldLose, failed, "the return cannot finish, because partitions have failed:%s\n"+
 			"To abort it, run: %s", bulletList(failed), abortCommand(r))
-	case len(undecided) > 0 && !isFenced(r.Phase, r.Step()):
-		var pending string
-		if r.Step() == messages.ReturnVerifying {
-			pending = "\nThe request stays in effect, so Kagami also rejects writes as soon as these " +
-				"differences disappear."
-		}
-		return newError(ErrUndecided, undecided, "the clusters have changed since the plan; repeat the command with "+
-			"--keep-kagami or --keep-target for these differences:%s%s", bulletList(undecided), pending)
 	case len(r.Switchover.Risks) > 0 && r.Step() == messages.ReturnCopying:
 		risks := r.Switchover.Risks
 		return newError(ErrNotReady, risks, "nothing was changed, because of %s:%s\nTo accept %s, run: %s",
@@ -265,9 +245,6 @@ func (s *returnSwitchover) drain(ctx context.Context, r messages.TargetReport) (
 		}
 		isPlan = isNew && action == messages.TargetPlanSwitchover
 		readsBack = readsBack || (isNew && action == messages.TargetReadBack)
-		if !readsBack && !isPlan { // the cluster has not applied s.decisions to them
-			r.Differences = nil
-		}
 	}
 	return r, nil
 }

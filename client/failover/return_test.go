@@ -54,10 +54,6 @@ func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (
 	switch state {
 	case "down":
 		return r, io.EOF
-	case "decided", "undecided":
-		if req.Decisions["*/"+state] == "" {
-			r.Differences = []messages.Difference{{Name: "t/" + state}}
-		}
 	case "late":
 		r.Switchover = messages.SwitchoverPlan{Risks: []string{"new is late"}, Waivers: []string{"late-topics:new"}}
 	case "aborted":
@@ -78,10 +74,10 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		pausedMillis             *int64
 	}{
 		{
-			"copying decided ready reading ready ready down verifying draining previous finished",
+			"copying ready ready reading ready ready down verifying draining previous finished",
 			"plan status plan read-back status plan switchover status", "", new(int64(750)),
 		},
-		{"decided ready ready verifying finished", "plan read-back plan switchover status", "", new(int64(250))},
+		{"ready ready ready verifying finished", "plan read-back plan switchover status", "", new(int64(250))},
 		{
 			"ready used ready used ready ready finished", "plan read-back status plan status plan switchover",
 			"", new(int64(0)),
@@ -94,7 +90,6 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		{states: "copying", actions: "plan status", wantErr: "keeps copying. The topics are writable on Kagami."},
 		{states: "late", actions: "plan", wantErr: "kagami waive late-topics:new"},
 		{states: "copying ready late", actions: "plan status plan", wantErr: "new is late"},
-		{states: "undecided", actions: "plan", wantErr: "t/undecided"},
 		{states: "copying failed", actions: "plan status", wantErr: "kagami target remove --target a:9092"},
 		{states: "ready ready ready down", actions: "plan read-back plan switchover", wantErr: "writes may be paused"},
 		{states: "ready aborted", actions: "plan read-back", wantErr: "was aborted"},
@@ -103,9 +98,7 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			script := &scriptedReturn{states: strings.Fields(tc.states)}
-			s := returnSwitchover{
-				cluster: script, clock: clock.Wall{}, decisions: messages.Decisions{"*/decided": messages.KeepKagami},
-			}
+			s := returnSwitchover{cluster: script, clock: clock.Wall{}}
 			s.findClients = script.findClients
 			s.quiet = pollInterval
 			s.status.Return = &protection.Return{}

@@ -43,8 +43,6 @@ type SwitchoverOptions struct {
 	// Reverse, if not nil, makes the old source mirror the topics from the destination afterwards. It
 	// holds the settings of that mirror. bootstrap.servers defaults to the destination's nodes.
 	Reverse map[string]string
-	// Decisions settles differences between this cluster and the target of a return.
-	Decisions messages.Decisions
 	// Explicit has the options that an operator has given, if their fields also have a default. They are refused where
 	// they do not apply.
 	Explicit []cycle.Option
@@ -80,8 +78,7 @@ type switchover struct {
 //
 // Switchover returns both a report and an error if the topics are writable but a later step failed,
 // such as the check that the source accepted no late write. Its errors include [ErrNoTopics],
-// [ErrWrongDestination], [ErrUndecided],
-// [ErrNotPermitted], [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
+// [ErrWrongDestination], [ErrNotPermitted], [ErrWouldLose], [ErrNotDrained], [ErrStopPending] and [ErrSourceInUse].
 func Switchover(ctx context.Context, dst *client.Client, o SwitchoverOptions) (*Report, error) {
 	op, back, err := chooseDirection(ctx, dst, o)
 	if err != nil {
@@ -158,12 +155,11 @@ func chooseDirection(
 		return nil, nil, err
 	}
 	back := returnSwitchover{
-		Options:   op.Options,
-		cluster:   dst,
-		clock:     op.clock,
-		status:    op.selected,
-		decisions: o.Decisions,
-		quiet:     o.Quiet,
+		Options: op.Options,
+		cluster: dst,
+		clock:   op.clock,
+		status:  op.selected,
+		quiet:   o.Quiet,
 	}
 	back.findClients, err = op.watchOwnClients(ctx, o.Quiet)
 	return op, &back, err

@@ -252,7 +252,6 @@ after a timeout or an interrupt.`,
 		"afterwards, make the old source mirror this cluster; the source must be Kagami")
 	dryRun := fs.Bool("dry-run", false,
 		"check that a switchover could finish, name the active clients, and change nothing")
-	decisions := addDecisionFlags(cmd)
 	reverseConfig := fs.String("reverse-config", "",
 		"properties `FILE` with the settings of a new reverse mirror, e.g. its credentials")
 	addFailoverFlags(cmd, func(
@@ -261,10 +260,7 @@ after a timeout or an interrupt.`,
 		o.Options = common
 		o.Explicit = slices.Concat(
 			cycle.OptionQuietPeriod.If(fs.Changed("quiet-period")), cycle.OptionSourceConfig.If(*sourceConfig != ""))
-		o.Decisions, err = decisions()
 		switch {
-		case err != nil:
-			return nil, err
 		case o.Quiet < 0 || o.Quiet >= *timeout:
 			return nil, errors.New("--quiet-period must be between 0 and --timeout")
 		case *reverseConfig != "" && !*reverse:

@@ -18,8 +18,8 @@ var (
 	riskOptions = []string{"accept-data-loss", "allow-under-min-isr", "force", "lock-out-writers"}
 	// publicOptions are recorded with their values, as are all switches.
 	publicOptions = []string{
-		"at", "exclude", "id", "keep", "keep-kagami", "keep-target", "quiet-period", "replace", "replication-factor",
-		"since", "throttle", "to", "to-topic", "topic", "topics",
+		"at", "exclude", "id", "keep", "quiet-period", "replace", "replication-factor", "since", "throttle", "to",
+		"to-topic", "topic", "topics",
 	}
 )
 

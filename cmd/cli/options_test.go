@@ -33,7 +33,6 @@ var (
 		"target-config": "--target-config FILE", "no-target": "--no-target", "mirror-config": "--mirror-config FILE",
 		"throttle": "--throttle 0", "replication-factor": "--replication-factor 1", "dedicated": "--dedicated",
 		"exclude": "--exclude x", "force": "--force", "guest": "--guest 1",
-		"acls": "--acls", "keep-kagami": "--keep-kagami x", "keep-target": "--keep-target x",
 	}
 )
 
@@ -182,11 +181,11 @@ func TestEveryOperationAppliesOrRefusesEveryOption(t *testing.T) {
 		}},
 		"on Kagami": {stage.stop, []row{
 			{cycle.ExplainFailback, "reverse", "topics target target-config"},
-			{cycle.StartReturn, "reverse --dry-run --target 127.0.0.1:2", feed + "topics acls keep-kagami keep-target"},
+			{cycle.StartReturn, "reverse --dry-run --target 127.0.0.1:2", feed + "topics dedicated"},
 		}},
 		"returning": {stage.startReturn, []row{
-			{cycle.AdjustReturn, "reverse --dry-run", feed + "topics keep-kagami keep-target"},
-			{cycle.FinishReturn, "switchover --dry-run", "topics to quiet-period keep-kagami keep-target"},
+			{cycle.AdjustReturn, "reverse --dry-run", feed + "topics dedicated"},
+			{cycle.FinishReturn, "switchover --dry-run", "topics to quiet-period"},
 		}},
 		"returned": {stage.finishReturn, []row{{cycle.MirrorAgain, "reverse --dry-run", "topics no-target"}}},
 		"fed": {stage.addTarget, []row{

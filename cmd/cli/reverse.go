@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"time"
@@ -35,11 +34,9 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 	var options messages.ReverseOptions
 	fs := cmd.Flags()
 	request, dryRun := addFeedFlags(cmd)
-	decisions := addDecisionFlags(cmd)
 	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
 	file := fs.String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source "+
 		"(default: the one that it had before, or the guest's)")
-	fs.BoolVar(&options.CopyACLs, "acls", false, "if the topics are writable on Kagami, also copy its ACLs")
 	fs.StringSliceVar(&options.Exclude, "exclude", nil,
 		"do not mirror the new source's topics that match these `PATTERNS`")
 	fs.BoolVar(&options.NoTarget, "no-target", false,
@@ -47,9 +44,6 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 	addTargetCommandFlags(cmd, 5*time.Minute,
 		func(ctx context.Context, c targetcli.Command) (*targetcli.Report, error) {
 			req, err := request()
-			if err == nil {
-				req.Decisions, err = decisions()
-			}
 			if err == nil && *file != "" {
 				options.SourceConfig, err = kafkacli.LoadConnection(*file)
 			}
@@ -67,30 +61,6 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 			return c.Add(ctx, req)
 		})
 	return cmd
-}
-
-// addDecisionFlags defines --keep-kagami and --keep-target. The returned function combines them.
-func addDecisionFlags(cmd *cobra.Command) func() (messages.Decisions, error) {
-	kagami := cmd.Flags().StringSlice("keep-kagami", nil,
-		"give the target Kagami's side of the differences with these `NAMES` in the plan")
-	target := cmd.Flags().StringSlice("keep-target", nil,
-		"keep the target's side of the differences with these `NAMES` in the plan")
-	return func() (messages.Decisions, error) {
-		if len(*kagami)+len(*target) == 0 {
-			return nil, nil
-		}
-		decisions := messages.Decisions{}
-		for _, name := range *kagami {
-			decisions[name] = messages.KeepKagami
-		}
-		for _, name := range *target {
-			if decisions[name] == messages.KeepKagami {
-				return nil, fmt.Errorf("%s is in both --keep-kagami and --keep-target", name)
-			}
-			decisions[name] = messages.KeepTarget
-		}
-		return decisions, nil
-	}
 }
 
 // failbackSteps returns the commands that replace a reversal if the source is Kagami, and otherwise none. If this

@@ -23,14 +23,13 @@ import (
 
 func TestWayBackRejectsInvalidOptions(t *testing.T) {
 	for line, want := range map[string]string{
-		"reverse --throttle fast":                    "--throttle fast is not a number of bytes",
-		"reverse --throttle -1":                      "--throttle -1 is not a number of bytes",
-		"reverse --replication-factor -1":            "--replication-factor must be positive",
-		"reverse --target-config /nonexistent":       "read /nonexistent",
-		"switchover --keep-kagami x --keep-target x": "x is in both",
-		"failover --to standby":                      "--to accepts kagami, or the HOST:PORT",
-		"switchover --to=":                           "--to accepts kagami, or the HOST:PORT",
-		"switchover --timeout 0s":                    "--timeout must be positive",
+		"reverse --throttle fast":              "--throttle fast is not a number of bytes",
+		"reverse --throttle -1":                "--throttle -1 is not a number of bytes",
+		"reverse --replication-factor -1":      "--replication-factor must be positive",
+		"reverse --target-config /nonexistent": "read /nonexistent",
+		"failover --to standby":                "--to accepts kagami, or the HOST:PORT",
+		"switchover --to=":                     "--to accepts kagami, or the HOST:PORT",
+		"switchover --timeout 0s":              "--timeout must be positive",
 	} {
 		code, _, errs := runKagami(t, strings.Fields(line+" --mirror m -b 127.0.0.1:1")...)
 		require.Equal(t, exitFailed, code)

@@ -32,9 +32,6 @@ const (
 	OptionReplicationFactor Option = "--replication-factor"
 	OptionDedicated         Option = "--dedicated"
 	OptionForce             Option = "--force"
-	OptionACLs              Option = "--acls"
-	OptionKeepKagami        Option = "--keep-kagami"
-	OptionKeepTarget        Option = "--keep-target"
 )
 
 // If returns a list of o if the condition holds, and otherwise an empty one.
@@ -89,7 +86,6 @@ var (
 	connection = []Option{OptionTarget, OptionTargetConfig}
 	feed       = slices.Concat(connection, []Option{OptionThrottle, OptionReplicationFactor})
 	newSource  = []Option{OptionExclude, OptionMirrorConfig}
-	decisions  = []Option{OptionKeepKagami, OptionKeepTarget}
 )
 
 func options(shared []Option, own ...Option) []Option { return slices.Concat(own, shared) }
@@ -109,7 +105,7 @@ var (
 	}
 	FinishReturn = &Operation{
 		Command: Switchover, Does: "finishes a return",
-		Options: options(decisions, OptionTopics, OptionTo, OptionQuietPeriod),
+		Options: []Option{OptionTopics, OptionTo, OptionQuietPeriod},
 	}
 )
 
@@ -129,11 +125,11 @@ var (
 	}
 	StartReturn = &Operation{
 		Command: Reverse, Does: "starts a return",
-		Options: options(slices.Concat(feed, decisions), OptionTopics, OptionACLs),
+		Options: options(feed, OptionTopics, OptionDedicated),
 	}
 	AdjustReturn = &Operation{
 		Does:    "adjusts a running return",
-		Options: options(slices.Concat(feed, decisions), OptionTopics), Repeated: []Option{OptionACLs},
+		Options: options(feed, OptionTopics, OptionDedicated),
 	}
 	MirrorAgain = &Operation{
 		Command: Reverse, Does: "mirrors returned topics again",

@@ -50,6 +50,10 @@ type Access struct {
 	// Deleted has the copies that the feed has tried to delete, and has not created since. The broker from which the
 	// ACLs are read may still list them, because it learns of a change only after the controller has confirmed it.
 	Deleted map[messages.ACL]bool
+	// MayAllowEveryone is set unless the target is known to deny access to a resource without ACLs.
+	MayAllowEveryone bool
+	// objection, if set, returns why the target must not get a part of one of the source's items, or "".
+	objection func(item, part messages.TargetCopy) string
 }
 
 // AccessPlan is the result of [Access.Plan]. States must be stored before the other changes are made.
@@ -219,8 +223,12 @@ func (c *reconciliation) describe() {
 	}
 
 	fix := "Grant the applications what they need on the target with kafka-acls.sh."
+	command := "kagami target add"
+	if c.Return != nil {
+		command = "kagami reverse"
+	}
 	if !c.Dedicated {
-		fix += " If the target has no other users, repeat kagami target add with --dedicated instead."
+		fix += " If the target has no other users, repeat " + command + " with --dedicated instead."
 	}
 	add(true, "applications need ACLs that are not copied, because they would grant more on the target", fix, needed)
 	add(true, "the target lacks ACLs of the source, which were deleted there or concern applications that run there; "+
@@ -238,7 +246,7 @@ func (c *reconciliation) describe() {
 	if c.NoAuthorizer && len(c.Source.ACLs) > 0 {
 		c.plan.Findings = append(c.plan.Findings, protection.Finding{
 			Kind: protection.KindTargetAccess,
-			Text: "the target has no authorizer, so the source's ACLs do not apply there",
+			Text: "the target has no authorizer, so no ACLs apply there",
 		})
 	}
 }
@@ -260,6 +268,8 @@ func (c *reconciliation) isNeeded(w Withheld) bool {
 
 	switch {
 	case !w.IsACL() || acl.Permission != messages.ACLAllow || slices.Contains(c.Privileged, userOf(acl)):
+		return false
+	case w.Reason == closesResource:
 		return false
 	case acl.Type == messages.ACLTopic:
 		return len(acl.CoveredIn(c.Fed)) > 0 && !anyCovers(allowed(acl.Type, acl.Operation), acl.Name)
@@ -374,7 +384,7 @@ func (u usage) serves(item messages.TargetCopy) bool {
 	setting := item.Setting
 	consumes, known := u.groups[cmp.Or(acl.Name, setting.Name)]
 	namesKnownGroup := known && acl.Type == messages.ACLGroup && acl.Pattern == messages.ACLLiteral
-	isLimited := func(grant messages.ACL) bool { return Limits(acl, grant) }
+	isLimited := func(grant messages.ACL) bool { return limits(acl, grant) }
 
 	switch {
 	case acl.Permission == messages.ACLDeny && slices.ContainsFunc(u.grants, isLimited):

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"kagami/internal/roles"
 	"kagami/messages"
 )
 
@@ -88,19 +89,36 @@ func (a Access) OwnGrants() (grants []string) {
 	return grants
 }
 
-// OwnDenials describes the target's own DENY ACLs that limit a copied grant. An operator creates one to keep the
-// applications away from a former source.
-func (a Access) OwnDenials() (denials []string) {
+// OwnDenials returns the target's own DENY ACLs that would refuse an application of the fed topics. An operator creates
+// one to keep the applications away from a former source.
+func (a Access) OwnDenials() (denials []messages.ACL) {
+	known := slices.Concat(a.Source.ACLs, a.There.ACLs)
+	both := a
+	both.Source.ACLs = known
+	fed := both.usageOf(a.Fed, known)
+	kagami := a.usersOfKagami()
+	grants := slices.DeleteFunc(roles.ApplicationGrants(known), func(grant messages.ACL) bool {
+		return slices.Contains(kagami, userOf(grant)) || !fed.serves(messages.TargetCopy{ACL: grant})
+	})
+
 	copied := a.selectCopies().acls
 	for _, acl := range a.There.ACLs {
-		if acl.Permission != messages.ACLDeny || !isOnApplicationResource(acl) {
+		deniesUse := acl.Permission == messages.ACLDeny && slices.ContainsFunc(usingOperations, acl.Includes)
+		if !deniesUse || !isOnApplicationResource(acl) || !fed.serves(messages.TargetCopy{ACL: acl}) {
 			continue
 		}
 		followsSource := slices.Contains(copied, acl) || slices.Contains(a.Source.ACLs, acl)
-		isLimited := func(grant messages.ACL) bool { return grant.Permission == messages.ACLAllow && Limits(acl, grant) }
-		if !followsSource && slices.ContainsFunc(copied, isLimited) {
-			denials = append(denials, acl.String())
+		limitsGrant := slices.ContainsFunc(grants, func(grant messages.ACL) bool { return limits(acl, grant) })
+		// The applications may need no grant.
+		isFirstACL := a.MayAllowEveryone && !slices.ContainsFunc(grants, func(grant messages.ACL) bool {
+			return grant.Type == acl.Type && overlap(grant, acl)
+		})
+		if !followsSource && (limitsGrant || isFirstACL) {
+			denials = append(denials, acl)
 		}
 	}
 	return denials
 }
+
+// usingOperations lists the operations that producers and consumers need.
+var usingOperations = []messages.ACLOperation{messages.ACLRead, messages.ACLWrite, messages.ACLDescribe}

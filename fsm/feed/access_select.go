@@ -66,18 +66,34 @@ func (a Access) selectCopies() *selection {
 
 	for _, acl := range acls {
 		for _, part := range s.narrow(acl) {
-			if part.Permission == messages.ACLAllow {
+			switch {
+			case s.objects(messages.TargetCopy{ACL: acl}, messages.TargetCopy{ACL: part}):
+			case part.Permission == messages.ACLAllow:
 				s.addGrant(part)
-			} else if s.isHarmless(part) {
+			case s.isHarmless(part):
 				s.add(part)
 			}
 		}
 	}
 
 	for _, setting := range slices.SortedFunc(maps.Keys(a.Source.Settings), messages.Setting.Compare) {
-		s.addSetting(setting)
+		if item := (messages.TargetCopy{Setting: setting}); !s.objects(item, item) {
+			s.addSetting(setting)
+		}
 	}
 	return s
+}
+
+// objects withholds a part of an item if there is an objection to it, and reports whether it has.
+func (s *selection) objects(item, part messages.TargetCopy) bool {
+	if s.objection == nil {
+		return false
+	}
+	reason := s.objection(item, part)
+	if reason != "" {
+		s.withhold(part, reason)
+	}
+	return reason != ""
 }
 
 // usersOfKagami returns the source's users that only Kagami needs. A user counts as shared with an application, and is
@@ -196,7 +212,7 @@ func (s *selection) isHarmless(denial messages.ACL) bool {
 func (s *selection) addGrant(grant messages.ACL) {
 	var denials []messages.ACL
 	for _, denial := range s.denials {
-		if !Limits(denial, grant) {
+		if !limits(denial, grant) {
 			continue
 		}
 		isCopiedAnyway := s.isHarmless(denial) && (grant.Type == messages.ACLTopic || s.Dedicated) // see narrow
@@ -248,8 +264,8 @@ func isWildcard(a messages.ACL) bool {
 // overlap reports whether some name matches the resource patterns of both ACLs.
 func overlap(a, b messages.ACL) bool { return a.Covers(b.Name) || b.Covers(a.Name) }
 
-// Limits reports whether a denial takes away something that a grant allows.
-func Limits(denial, grant messages.ACL) bool {
+// limits reports whether a denial takes away something that a grant allows.
+func limits(denial, grant messages.ACL) bool {
 	if denial.Type != grant.Type || !overlap(denial, grant) || !sharePrincipal(denial, grant) {
 		return false
 	}

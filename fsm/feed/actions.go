@@ -273,13 +273,13 @@ type ChangeAccess struct {
 	Outcome
 }
 
-// CheckReturn compares the topic configs and the ACLs of a return's two clusters. If Groups is set, it also fails
-// unless the group offsets could be copied.
+// CheckReturn compares the ACLs and the users of a return's two clusters, and has the target validate Configs. If
+// SwitchesOver is set, it also fails unless the group offsets could be copied, or if the target denies the applications
+// access.
 type CheckReturn struct {
-	Groups bool
+	SwitchesOver bool
+	Configs      ConfigChanges
 
-	Decided   map[string]map[string]string // see [messages.ReturnChange]
-	Undecided []messages.Difference
 	Outcome
 }
 
@@ -303,8 +303,8 @@ type CopyGroups struct {
 	Outcome
 }
 
-// CopyACLs changes the ACLs on the target of a return as the operator has decided.
-type CopyACLs struct {
+// CopyAccess carries out the result of [ReturnAccess.Plan] on the target.
+type CopyAccess struct {
 	Notes []string // for the operator
 	Outcome
 }

@@ -364,7 +364,7 @@ func TestOwnDenialsAreThoseThatLimitACopiedGrant(t *testing.T) {
 	a.There.ACLs = parseACLs(
 		"deny * write topic ord*", "deny intern read topic ord*", "deny shop write topic payroll",
 		"deny other write topic orders", "allow shop all topic orders")
-	require.Equal(t, []string{a.There.ACLs[0].String()}, a.OwnDenials())
+	require.Equal(t, a.There.ACLs[:1], a.OwnDenials())
 }
 
 func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {

@@ -122,6 +122,11 @@ func isFollowedKey(key string) bool {
 	return !isLockKey(key) && !isTargets
 }
 
+// ReleasingChanges returns the changes that replace a topic's configs, including its lock, with the wanted ones.
+func ReleasingChanges(want map[string]string, t targets.Topic) map[string]*string {
+	return differingConfigs(want, t, func(key string) bool { return isLockKey(key) || isFollowedKey(key) })
+}
+
 // differingConfigs returns the changes that give the selected keys of a topic the wanted values.
 func differingConfigs(want map[string]string, t targets.Topic, selected func(key string) bool) map[string]*string {
 	changes := missingConfigs(want, t)

@@ -41,7 +41,9 @@ type LocalTopic struct {
 	// PlannedTopic holds the configs that the topic gets on the target once it is released. MinISR is the
 	// min.insync.replicas that then applies. The feed chooses the replicas and their number itself.
 	messages.PlannedTopic
-	MinISR        int
+	MinISR int
+	// Followed takes the place of those configs if a return adopts the topic.
+	Followed      FollowedConfigs
 	CreatedAt     int64 // see [metadata.Topic]
 	SourceID      messages.TopicID
 	StartOffsets  messages.StartOffsets

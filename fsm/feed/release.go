@@ -164,9 +164,8 @@ func (p *pass) unlockTopics() {
 			a.Leaders = append(a.Leaders, p.View.Partitions[tp].LeaderReplica())
 		}
 		// Once the lock is gone, the configs belong to the target's operator.
-		changes := differingConfigs(p.configs(t), t.there, t.isReleasedKey)
 		if t.isLocked() || (t.keepsOwnConfigs() && messages.HasRetentionHold(t.there.Configs)) {
-			a.Changes[t.Name] = changes
+			a.Changes[t.Name] = ReleasingChanges(p.configs(t), t.there)
 		}
 	}
 

@@ -5,13 +5,11 @@ package feed
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
-	"kagami/fsm/plan"
 	"kagami/messages"
 )
 
@@ -48,7 +46,7 @@ type returning struct {
 
 	inspected *Inspect
 	restored  bool
-	acls      *CopyACLs
+	access    *CopyAccess
 }
 
 // ReturnStatus is the part of a [Status] that only a return has.
@@ -126,11 +124,14 @@ func (p *returnPass) lastCheck() *CheckReturn {
 func (p *returnPass) checkReturn() {
 	r := &p.returning
 	last := p.lastCheck()
-	a := &CheckReturn{Groups: p.Stored.Return.ReadsBack}
+	a := &CheckReturn{SwitchesOver: p.Stored.Return.ReadsBack}
 	if last != nil {
 		p.note("", last.Err)
+		for name, err := range last.ByTopic {
+			p.note(name, fmt.Errorf("the target rejects the configs that the topic has on Kagami: %w", err))
+		}
 		interval := checkInterval
-		if p.Stored.Return.SwitchesOver || last.Err != nil {
+		if p.Stored.Return.SwitchesOver || !last.hasPassed() {
 			interval = switchCheckInterval
 		}
 		if p.Now.Sub(r.checkedAt) < interval {
@@ -138,9 +139,12 @@ func (p *returnPass) checkReturn() {
 		}
 	}
 
+	f := p.Feed
 	revision := p.Stored.Revision
 	if p.isIdle(laneCheck) {
+		a.Configs = p.followedChanges()
 		p.start(laneCheck, a, func(now time.Time) {
+			f.dropUnsupported(&a.Outcome)
 			r.checked = a
 			r.checkedAt = now
 			r.checkedRevision = revision
@@ -148,10 +152,12 @@ func (p *returnPass) checkReturn() {
 	}
 }
 
+func (a *CheckReturn) hasPassed() bool { return a.Err == nil && len(a.ByTopic) == 0 }
+
 // isVerified returns [ReturnStatus].Verified.
 func (p *returnPass) isVerified() bool {
 	last := p.lastCheck()
-	hasPassed := last != nil && last.Err == nil && len(last.Undecided) == 0
+	hasPassed := last != nil && last.hasPassed()
 	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
 	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
 	return hasPassed && hasRaisedEpochs && p.allCopies(isReady)
@@ -163,10 +169,6 @@ func (p *returnPass) isVerified() bool {
 func (p *returnPass) fenceWrites() {
 	last := p.lastCheck()
 	if last == nil || !p.Stored.Return.SwitchesOver {
-		return
-	}
-	if len(last.Undecided) > 0 {
-		p.note("", errors.New(plan.DescribeUndecided(plan.Names(last.Undecided))))
 		return
 	}
 
@@ -187,7 +189,7 @@ func (p *returnPass) fenceWrites() {
 	}
 
 	holdings := p.holdings(func(h *messages.PartitionHolding) { h.VerifiedTo = p.copies[h.TopicPartition].Verified })
-	change := &messages.ReturnChange{Fence: true, Decided: last.Decided, Holdings: holdings}
+	change := &messages.ReturnChange{Fence: true, Holdings: holdings}
 	p.store(messages.ChangeTarget{Return: change})
 }
 

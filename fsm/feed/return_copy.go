@@ -163,6 +163,9 @@ func (p *returnPass) describeCopy(t topic, tp messages.TopicPartition, isSafe bo
 	switch {
 	case t.state == TopicReleased:
 		return c
+	case p.Stored.Return.CopyACLs != nil && !p.Stored.Return.Fenced:
+		c.Failure = errors.New("an earlier build has planned the return, with other rules for configs and ACLs")
+		return c
 	case t.state == TopicBlocked:
 		c.Failure = errors.New("someone else has created the topic on the target")
 		return c

@@ -6,37 +6,12 @@ package feed
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
 	"kagami/messages"
 	"kagami/messages/targets"
 )
-
-// keepsOwnConfigs reports whether a return changes only the lock of a topic, and what the operator has decided.
-func (t topic) keepsOwnConfigs() bool { return t.adopted != nil && t.adopted.ByReturn }
-
-// ownConfigs returns the values that the lock of an adopted topic has replaced.
-func (t topic) ownConfigs() map[string]string {
-	own := maps.Collect(maps.All(t.adopted.Retention))
-	maps.Copy(own, t.adopted.Replaced)
-	return own
-}
-
-// isTemporaryKey reports whether a config of an adopted topic was set with its lock.
-func (t topic) isTemporaryKey(key string) bool {
-	return isLockKey(key) || isHoldKey(key) || t.adopted.Interim[key] != ""
-}
-
-// isReleasedKey reports whether the release of a topic gives a config its value in [Feed.configs].
-func (t topic) isReleasedKey(key string) bool {
-	if !t.keepsOwnConfigs() {
-		return isLockKey(key) || isFollowedKey(key)
-	}
-	_, isDecided := t.adopted.Decided[key]
-	return isDecided || t.isTemporaryKey(key)
-}
 
 // hasGuestLeft reports whether a return no longer watches its topics on the target.
 func (p *pass) hasGuestLeft() bool { return p.isReturn() && p.Stored.Return.Left }
@@ -48,21 +23,18 @@ func (p *returnPass) leaveReleased() {
 	}
 }
 
-// finishReturn changes the target's ACLs, unless the return is being removed. That comes last and needs no view of the
-// target, because the ACLs may deny the guest's user further access.
+// finishReturn changes the target's ACLs and quotas. That comes last, so that an abort has none to restore, and needs
+// no view of the target, because the ACLs may deny the guest's user further access. A removal tries it only once.
 func (p *returnPass) finishReturn() {
-	switch r := &p.returning; {
-	case !p.Stored.Feeds():
-		p.store(messages.ChangeTarget{Phase: messages.TargetRemoved})
-	case r.acls != nil:
-		p.store(messages.ChangeTarget{Phase: messages.TargetFinished, Notes: r.acls.Notes})
+	r := &p.returning
+	switch {
+	case r.access != nil && !p.Stored.Feeds():
+		p.store(messages.ChangeTarget{Phase: messages.TargetRemoved, Notes: r.access.Notes})
+	case r.access != nil && r.access.Err == nil:
+		p.store(messages.ChangeTarget{Phase: messages.TargetFinished, Notes: r.access.Notes})
 	case p.isFree(laneAccess):
-		a := &CopyACLs{}
-		p.start(laneAccess, a, func(time.Time) {
-			if a.Err == nil {
-				r.acls = a
-			}
-		})
+		a := &CopyAccess{}
+		p.start(laneAccess, a, func(time.Time) { r.access = a })
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/internal/config"
 	"kagami/messages"
 )
 
@@ -44,6 +45,9 @@ func (s *simulation) endReturn() {
 		want := maps.Clone(s.topic(name).Configs)
 		if adopted := s.stored.Adoption(name, there.ID); adopted != nil {
 			want = maps.Clone(adopted.Retention)
+			if s.stored.IsFenced() {
+				want = s.topic(name).Followed.Apply(want)
+			}
 		}
 		if slices.Contains(s.stored.Return.LeftLocked, name) {
 			want[messages.LockSize] = targetLock[messages.LockSize]
@@ -120,7 +124,13 @@ func TestReturnPausesWritesOnlyWhenItCanFinish(t *testing.T) {
 			s.work()
 		},
 		"a group has members": func(s *simulation) { s.hasMembers = true },
-		"a new difference":    func(s *simulation) { s.returning.undecided = []messages.Difference{{Name: "t/key"}} },
+		"the target rejects a config": func(s *simulation) {
+			s.returning.rejectsConfigs = true
+			s.changeTopic(input.Topic, func(t *LocalTopic) {
+				t.Followed = FollowConfigs(configsOf("segment.ms=8"), nil, config.TopicValues(nil, nil), false)
+			})
+		},
+		"an earlier build has planned it": func(s *simulation) { s.stored.Return.CopyACLs = new(false) },
 	} {
 		s := readyReturn(t)
 		obstruct(s)
@@ -128,9 +138,15 @@ func TestReturnPausesWritesOnlyWhenItCanFinish(t *testing.T) {
 		s.switchOver()
 		s.run(20 * time.Second)
 		require.Equal(t, messages.ReturnVerifying, s.stored.Step(), name)
-		require.Equal(t, s.returning.undecided != nil, strings.Contains(s.decision.Status.Problem, "t/key"), name)
+		require.Equal(
+			t,
+			s.returning.rejectsConfigs,
+			strings.Contains(s.decision.Status.Problem, "rejects the configs"),
+			name,
+		)
 		s.hasMembers = false
-		s.returning.undecided = nil
+		s.returning.rejectsConfigs = false
+		s.stored.Return.CopyACLs = nil
 		s.endReturn()
 	}
 }
@@ -191,6 +207,15 @@ func TestRemovalBeforeTheReleaseNeedsNoTarget(t *testing.T) {
 	s.run(time.Minute)
 	s.endReturn()
 	require.Equal(t, []string{input.Topic, progress.Topic, created.Topic}, s.stored.Return.LeftLocked)
+}
+
+func TestRemovalAfterTheReleaseStillGivesTheTargetItsACLs(t *testing.T) {
+	s := readyReturn(t)
+	s.switchOver()
+	s.awaitStep(messages.ReturnReleasing)
+	s.removeReturn()
+	s.endReturn()
+	require.True(t, s.returning.hasACLs)
 }
 
 func TestRemovedReturnUnlocksWhatItHasNotChanged(t *testing.T) {

@@ -25,7 +25,7 @@ func (s *simulation) execute(action Action) (err error) {
 		}
 	case *SettleLogs:
 		s.settleLogs(a)
-	case *CheckReturn, *CopyGroups, *CopyACLs, *Inspect:
+	case *CheckReturn, *CopyGroups, *CopyAccess, *Inspect:
 		return s.executeForReturn(a)
 	case *StartGuest:
 		s.guest.Running = true

@@ -17,7 +17,7 @@ type returnModel struct {
 	// inTransaction means that a transaction is open in results. Its marker is a further record.
 	inTransaction     bool
 	hasPendingOffsets bool
-	undecided         []messages.Difference
+	rejectsConfigs    bool
 	readBack          []string // the values
 	hasACLs           bool
 }
@@ -93,13 +93,18 @@ func (s *simulation) executeForReturn(action Action) error {
 	}
 	switch a := action.(type) {
 	case *CheckReturn:
-		a.Undecided = s.returning.undecided
-		if a.Groups && s.hasMembers {
+		if s.returning.rejectsConfigs && a.Configs[input.Topic] != nil {
+			a.Fail(input.Topic, errRejected)
+		}
+		if a.SwitchesOver && s.hasMembers {
 			return errRejected
 		}
 	case *CopyGroups:
 		s.kafka.offsets[input] = min(s.offset, a.Ends[input])
-	case *CopyACLs:
+	case *CopyAccess:
+		if _, registered := s.kafka.brokers[guestID]; registered || s.stored.Step() != messages.ReturnReleasing {
+			s.failf("the target's ACLs change before the guest has handed the topics over")
+		}
 		s.returning.hasACLs = true
 	case *Inspect:
 		for _, p := range a.Partitions {

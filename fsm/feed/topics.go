@@ -254,8 +254,8 @@ func (p *pass) store(c messages.ChangeTarget) {
 // configs returns the configs that a topic has on the target once it is released. The caller must not modify them.
 func (f *Feed) configs(t topic) map[string]string {
 	if t.keepsOwnConfigs() {
-		configs := t.ownConfigs()
-		maps.Copy(configs, t.adopted.Decided)
+		configs := t.Followed.Apply(t.ownConfigs())
+		maps.DeleteFunc(configs, func(key, _ string) bool { return f.unsupported[key] })
 		return configs
 	}
 

@@ -79,17 +79,17 @@ func (j *judge) groups() {
 
 // OwnSettingsText precedes the quotas and group configs that are not copied, because the target has other values.
 const OwnSettingsText = "the target keeps its own values for these quotas and group configs; delete them there to " +
-	"have the source's copied"
+	"have them copied"
 
 // OwnGrantsText precedes the ACLs in [Access].OwnGrants.
-const OwnGrantsText = "the target lets users read or write adopted topics who may not on the source; " +
-	"delete these ACLs there unless they are needed"
+const OwnGrantsText = "the target lets users read or write adopted topics who may not where the applications " +
+	"run; delete these ACLs there unless they are needed"
 
 // Access describes the target's ACLs, and what a feed would copy to it.
 type Access struct {
 	ACLs []messages.ACL
-	// Unenforced is set if a return finds no authorizer on the target, and Enforced if a feed finds one.
-	Unenforced, Enforced bool
+	// Enforced is set if the target has an authorizer, unless a return finds its topics there.
+	Enforced bool
 	// OtherAuthorizer is the class of the target's authorizer, unless that is Kafka's own.
 	OtherAuthorizer string
 	// MayAllowEveryone is set unless the target is known to deny access to a resource without ACLs.
@@ -104,6 +104,12 @@ type Access struct {
 	Withheld    []Withheld
 	// Findings has what the status would say about the copies.
 	Findings []protection.Finding
+
+	// The remaining fields apply to a return.
+
+	Created, Deleted, Changed []string // the ACLs and settings that its switchover changes on the target
+	LeavesOpen                bool     // it withholds ACLs that would be the first of their resources
+	Partial                   bool     // other topics are still mirrored from the target
 }
 
 // Withheld describes an ACL or a quota that is not copied, and gives the reason as a clause.
@@ -127,21 +133,20 @@ func (j *judge) access() {
 		j.addf(KindOwnGrants, "%s: %s", OwnGrantsText, messages.ListAtMost(a.OwnGrants, shownMax))
 	}
 	if len(a.OwnDenials) > 0 && !isRehearsal {
-		j.addf(KindAccessDiffers, "the target has DENY ACLs that the source lacks, which would also apply after a "+
-			"failover; once the topics are locked there, delete those that only keep the applications away: %s",
-			messages.ListAtMost(a.OwnDenials, shownMax))
+		j.addf(KindAccessDiffers, "the target has DENY ACLs that %s lacks, which would also apply after a "+
+			"move; once the topics are locked there, delete those that only keep the applications away: %s",
+			j.origin(), messages.ListAtMost(a.OwnDenials, shownMax))
 	}
 	if a.CreatesACLs && a.MayAllowEveryone {
 		j.addf(KindAllowEveryone, "the target may allow everyone to use a resource without ACLs, "+
 			"so the first copied ACL of a resource can lock others out, including the guest's user")
 	}
 
+	j.accessChanges()
+
 	if a.Enforced && !j.HasAuthorizer {
 		j.addf(KindNoAuthorizer, "the target has an authorizer, but this cluster has none and so copies no ACLs; "+
 			"the applications are refused there unless you create theirs")
-	}
-	if a.Unenforced && j.HasAuthorizer {
-		j.addf(KindAccessDiffers, "the target has no authorizer, so none of this cluster's ACLs apply there")
 	}
 
 	for _, f := range a.Findings {
@@ -159,9 +164,28 @@ func (j *judge) access() {
 	}
 }
 
+func (j *judge) accessChanges() {
+	list := func(items []string, change string) {
+		if len(items) > 0 {
+			j.addf(KindAccessDiffers, "the switchover %s: %s", change, messages.ListAtMost(items, namesMax))
+		}
+	}
+	a := j.Access
+	list(a.Created, "creates these ACLs on the target")
+	list(a.Changed, "gives these quotas and group configs Kagami's values on the target")
+	list(a.Deleted, "deletes these on the target, because they were deleted on Kagami")
+	if a.LeavesOpen {
+		j.addf(KindAllowEveryone, "the target seems to allow everyone to use a resource without ACLs, so such "+
+			"resources stay open there, and do not get Kagami's ACLs; if it does not, create those there yourself")
+	}
+}
+
 func (j *judge) dedication() {
 	switch a := j.Access; {
 	case !a.HasCopies:
+	case a.Partial:
+		j.addf(KindAccessDiffers, "other topics are still mirrored from the target, so it counts as shared, and "+
+			"only the ACLs and quotas that concern the returned topics alone change there")
 	case a.Dedicated:
 		j.addTopics(KindNotDedicated, a.OwnTopics, "the target is declared dedicated, "+
 			"so the source's ACLs and quotas would also apply to its own topics and their users")

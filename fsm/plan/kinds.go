@@ -44,6 +44,7 @@ const (
 	KindReplicaBehind    Kind = "replica-behind"
 	KindUnderMinISR      Kind = "under-min-isr"
 	KindTopicChanges     Kind = "topic-changes"
+	KindKeepsLess        Kind = "keeps-less"
 	KindNoSpareReplica   Kind = "no-spare-replica"
 	KindUnrelated        Kind = "unrelated"
 	KindReplaced         Kind = "replaced"
@@ -70,8 +71,6 @@ const (
 	KindNotDedicated     Kind = "not-dedicated"
 	KindAccessDiffers    Kind = "access-differs"
 	KindUsersMissing     Kind = "users-missing"
-	KindUndecided        Kind = "undecided"
-	KindUnusedDecision   Kind = "unused-decision"
 )
 
 // kindInfo is a row of kindTable.
@@ -259,6 +258,11 @@ var kindTable = []kindInfo{
 		meaning: "A topic gets other configs or more partitions on the target, or lacks a config there.",
 	},
 	{
+		kind: KindKeepsLess, level: Risk,
+		meaning: "A return gives a topic a config with which the target removes records that it keeps now. To keep " +
+			"them, set the target's value on Kagami.",
+	},
+	{
 		kind: KindNoSpareReplica, level: Note,
 		meaning: "A topic needs every replica to reach its `min.insync.replicas`.",
 	},
@@ -369,7 +373,7 @@ var kindTable = []kindInfo{
 	{
 		kind: KindAllowEveryone, level: Risk,
 		meaning: "The target may allow everyone to use a resource without ACLs, so a copied ACL can lock " +
-			"others out.",
+			"others out. If it evidently does, a return leaves such resources without ACLs.",
 	},
 	{
 		kind: KindNoAuthorizer, level: Risk,
@@ -385,20 +389,11 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindAccessDiffers, level: Note,
-		meaning: "ACLs or quotas are narrowed, withheld or without effect on the target, or it has an authorizer " +
-			"other than Kafka's own.",
+		meaning: "ACLs or quotas change, or are narrowed, withheld or without effect on the target, or it has an " +
+			"authorizer other than Kafka's own.",
 	},
 	{
 		kind: KindUsersMissing, level: Note,
 		meaning: "The target lacks SCRAM users, or the users cannot be compared.",
-	},
-	{
-		kind: KindUndecided, level: Refusal,
-		meaning: "A [difference](../how-to/return.md#decide-about-differences) between the clusters needs a " +
-			"decision.",
-	},
-	{
-		kind: KindUnusedDecision, level: Note,
-		meaning: "A decision names no difference.",
 	},
 }

@@ -125,7 +125,6 @@ func Judge(s *Survey) Findings {
 	j.access()
 	j.users()
 	j.failures()
-	j.decisions()
 	return j.found
 }
 

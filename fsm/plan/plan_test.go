@@ -160,8 +160,6 @@ var cases = []struct {
 	{"aborted and resumed", returning, "note copied-again", selection(Selection{Resumed: names})},
 	{"not mirrored back", returning, "note left-out", selection(Selection{Unmirrored: names})},
 	{"mirrored from another cluster", returning, "note left-out", selection(Selection{MirrorsBack: true})},
-	{"undecided", returning, "refusal undecided", func(s *Survey) { s.Undecided = names }},
-	{"needless decision", returning, "note unused-decision", func(s *Survey) { s.UnusedDecisions = names }},
 
 	{"all retired", reverse, "refusal no-topics", func(s *Survey) { s.Reversal.Moved = nil }},
 	{"promoted", reverse, "", func(s *Survey) { s.Reversal.Promoted = names }},
@@ -193,7 +191,12 @@ var cases = []struct {
 	})},
 	{"fewer partitions", plans, "note topic-changes", topic(func(t *Topic) { t.Partitions++ })},
 	{"unknown config", plans, "note topic-changes", topic(func(t *Topic) { t.Unsupported = names })},
-	{"other configs", feeds, "note topic-changes", topic(func(t *Topic) { t.ConfigChanges = names })},
+	{"other configs", plans, "note topic-changes", topic(func(t *Topic) { t.ConfigChanges = names })},
+	{"kept configs", returning, "note topic-changes", topic(func(t *Topic) { t.KeptConfigs = names })},
+	{"shorter retention", returning, "risk keeps-less", topic(func(t *Topic) {
+		t.ConfigChanges = names
+		t.DeletingConfig = "retention.ms"
+	})},
 	{"other minimum", plans, "note topic-changes", both(created, topic(func(t *Topic) { t.SourceMinISR = 1 }))},
 	{"tiered", plans, "refusal tiered", topic(func(t *Topic) { t.Tiered = true })},
 	{"fed by another", plans, "refusal other-guest", partition(func(p *Partition) { p.OtherGuests = []int32{7} })},
@@ -283,9 +286,11 @@ var cases = []struct {
 	{"withheld", feeds, "note access-differs", access(Access{Withheld: []Withheld{{}}})},
 	{"tenants", feeds, "risk not-dedicated", access(Access{Dedicated: true, HasCopies: true, OwnTopics: names})},
 	{"dedicated", feeds, "", access(Access{Dedicated: true, HasCopies: true})},
-	{"no authorizer there", returning, "note access-differs", func(s *Survey) {
-		*s = Survey{Operation: Return, HasAuthorizer: true, Access: Access{Unenforced: true}}
-	}},
+	{"changed ACLs", returning, "note access-differs, note access-differs, note access-differs",
+		access(Access{Created: names, Deleted: names, Changed: names})},
+	{"open resources", returning, "risk allow-everyone", access(Access{LeavesOpen: true})},
+	{"others are mirrored", returning, "note access-differs",
+		access(Access{Dedicated: true, HasCopies: true, OwnTopics: names, Partial: true})},
 	{"note of the feed", feeds, "note access-differs", access(Access{Findings: []protection.Finding{{}}})},
 	{"shared", feeds, "note access-differs", access(Access{HasCopies: true, OwnTopics: names})},
 	{"could be dedicated", feeds, "note access-differs", access(Access{HasCopies: true})},

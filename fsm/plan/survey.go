@@ -34,8 +34,6 @@ type Survey struct {
 	Groups       []Group
 	Access       Access
 	Users        Users
-	// Undecided names the differences of a return that need a decision, and UnusedDecisions the decisions without one.
-	Undecided, UnusedDecisions []string
 
 	Failures []Failure
 	Skipped  []string // see [Survey.Skip]
@@ -76,31 +74,6 @@ func (s *Survey) notChecked() []string {
 		checks = append(checks, "the partitions and groups of the refused topics: "+messages.ShortList(refused))
 	}
 	return checks
-}
-
-// DescribeUndecided asks for decisions about the named differences of a return.
-func DescribeUndecided(names []string) string {
-	return "these differences between the clusters need a decision with --keep-kagami NAME or --keep-target NAME: " +
-		messages.ShortList(names)
-}
-
-func (j *judge) decisions() {
-	if len(j.UnusedDecisions) > 0 && len(j.notChecked()) == 0 {
-		for _, name := range j.UnusedDecisions {
-			j.addf(KindUnusedDecision, "the decision about %s has no effect, because no difference has that name", name)
-		}
-	}
-	if len(j.Undecided) > 0 {
-		j.addf(KindUndecided, "%s", DescribeUndecided(j.Undecided))
-	}
-}
-
-// Names returns the names of differences.
-func Names(differences []messages.Difference) (names []string) {
-	for _, d := range differences {
-		names = append(names, d.Name)
-	}
-	return names
 }
 
 // IsReturn reports whether the survey is about a new return or a running one.

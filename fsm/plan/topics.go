@@ -35,6 +35,8 @@ type Topic struct {
 	// ConfigChanges describes the configs that change. DeletingConfig names one that then deletes more records.
 	ConfigChanges  []string
 	DeletingConfig string
+	// KeptConfigs describes the configs that stay in a return, although they delete or reject more than this cluster's.
+	KeptConfigs []string
 	// Lacked says why the standby lacked records of the target when the applications moved, or is 0.
 	Lacked messages.LossCause
 	// ShorterLimit names a retention limit that is not copied, and is lower on this cluster or its source.
@@ -136,10 +138,7 @@ func (j *judge) topics() {
 			j.addf(KindTopicChanges, "topic %s grows from %d to %d partitions on the target, which cannot be undone",
 				t.Name, n, t.Partitions)
 		}
-		if len(t.ConfigChanges) > 0 {
-			j.addf(KindTopicChanges, "topic %s gets the source's configs, which changes %s",
-				t.Name, strings.Join(t.ConfigChanges, ", "))
-		}
+		j.configs(t)
 	}
 
 	j.addTopics(KindUnderMinISR, j.topicsThat((*Topic).isUnderMinISR), "these topics have fewer in-sync replicas on "+
@@ -147,6 +146,23 @@ func (j *judge) topics() {
 	j.addTopics(KindReplicaBehind, j.topicsThat((*Topic).isOnlyDegraded),
 		"these topics have replicas outside the ISR on the target, which truncate and catch up when they return")
 	j.newTopics()
+}
+
+func (j *judge) configs(t *Topic) {
+	kind := KindTopicChanges
+	harm := ""
+	if t.DeletingConfig != "" && j.Operation == Return {
+		kind = KindKeepsLess
+		harm = "; with that " + t.DeletingConfig + ", the target removes records that it keeps now"
+	}
+	if len(t.ConfigChanges) > 0 {
+		j.addf(kind, "topic %s gets %s's configs, which changes %s%s",
+			t.Name, j.origin(), strings.Join(t.ConfigChanges, ", "), harm)
+	}
+	if len(t.KeptConfigs) > 0 {
+		j.addf(KindTopicChanges, "topic %s keeps configs with which the target deletes or rejects records that "+
+			"Kagami keeps: %s", t.Name, strings.Join(t.KeptConfigs, ", "))
+	}
 }
 
 func (j *judge) newTopics() {

@@ -212,16 +212,12 @@ func (a adviser) duringReturn() string {
 		a.returnObstacles()
 }
 
-// returnObstacles returns further sentences, each after a space, about what a switchover would wait for.
-func (a adviser) returnObstacles() (text string) {
-	r := cmp.Or(a.Report.Return, &Return{})
-	if r.Problem != "" {
-		text = " The return is waiting: " + r.Problem + "."
+// returnObstacles returns a space and a further sentence about what a switchover would wait for.
+func (a adviser) returnObstacles() string {
+	if r := a.Report.Return; r != nil && r.Problem != "" {
+		return " The return is waiting: " + r.Problem + "."
 	}
-	if r.Undecided > 0 {
-		text += " The switchover needs decisions about the differences that kagami target status lists."
-	}
-	return text
+	return ""
 }
 
 // describeMove describes a mirror that copies nothing any more.

@@ -19,8 +19,6 @@ type Return struct {
 	ToSource bool `json:"toSource"`
 	// Ready means that the target has caught up.
 	Ready bool `json:"ready"`
-	// Undecided counts the differences between the clusters for which a switchover needs a decision.
-	Undecided int `json:"undecidedDifferences,omitempty"`
 	// Problem says what the return is waiting for. If Failed is set, it cannot finish and must be removed.
 	Problem string `json:"problem,omitempty"`
 	Failed  bool   `json:"failed,omitempty"`

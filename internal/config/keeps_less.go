@@ -9,6 +9,9 @@ import (
 	"kagami/messages"
 )
 
+// SegmentBytesMin is the lowest segment.bytes since Apache Kafka 4.0.
+const SegmentBytesMin = 1 << 20
+
 // DecidesRemoval reports whether a topic config decides which records retention or compaction may remove.
 func DecidesRemoval(key string) bool {
 	return slices.Contains([]string{

@@ -22,12 +22,7 @@ type holder struct {
 //
 // The principal User:* includes the applications, so all of its grants count.
 func ApplicationGrants(acls []messages.ACL) (grants []messages.ACL) {
-	holders := map[string]holder{}
-	for _, a := range acls {
-		if a.Permission == messages.ACLAllow && a.Principal != messages.ACLUserPrefix+messages.ACLWildcard {
-			holders[a.Principal] = holders[a.Principal].with(a)
-		}
-	}
+	holders := holdersOf(acls)
 	for _, a := range acls {
 		h := holders[a.Principal]
 		isAdministrative := h.administers && !h.produces && coversAll(a)
@@ -37,6 +32,27 @@ func ApplicationGrants(acls []messages.ACL) (grants []messages.ACL) {
 		}
 	}
 	return grants
+}
+
+// Administrators returns the principals whom the ACLs allow to change the cluster or a mirror.
+func Administrators(acls []messages.ACL) map[string]bool {
+	found := map[string]bool{}
+	for principal, h := range holdersOf(acls) {
+		if h.administers {
+			found[principal] = true
+		}
+	}
+	return found
+}
+
+func holdersOf(acls []messages.ACL) map[string]holder {
+	holders := map[string]holder{}
+	for _, a := range acls {
+		if a.Permission == messages.ACLAllow && a.Principal != messages.ACLUserPrefix+messages.ACLWildcard {
+			holders[a.Principal] = holders[a.Principal].with(a)
+		}
+	}
+	return holders
 }
 
 func (h holder) with(grant messages.ACL) holder {

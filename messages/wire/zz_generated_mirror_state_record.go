@@ -46,6 +46,8 @@ type MirrorStateRecord struct {
 	SourceAutoCreates bool `json:"sourceAutoCreates"`
 	// The source's cluster ID before the first reversal; empty if there was none. Tag 1.
 	FirstSource string `json:"firstSource"`
+	// Hashes of the copied ACLs and settings that an operator has deleted or replaced, oldest first. Tag 2.
+	Revoked []int64 `json:"revoked"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -70,6 +72,7 @@ func (m *MirrorStateRecord) Default() {
 	m.Risks = nil
 	m.SourceAutoCreates = false
 	m.FirstSource = ""
+	m.Revoked = nil
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -124,6 +127,13 @@ func (m *MirrorStateRecord) append(dst []byte, v int16) []byte {
 	if m.FirstSource != "" {
 		t.buf = appendString(t.buf, m.FirstSource, true)
 		t.end(1)
+	}
+	if len(m.Revoked) > 0 {
+		t.buf = appendArrayLen(t.buf, len(m.Revoked), true)
+		for i := range m.Revoked {
+			t.buf = kbin.AppendInt64(t.buf, m.Revoked[i])
+		}
+		t.end(2)
 	}
 	dst = t.append(dst, &m.UnknownTags)
 
@@ -185,6 +195,16 @@ func (m *MirrorStateRecord) read(r *reader, v int16) {
 			it.done(r)
 		case 1:
 			m.FirstSource = t.string(true)
+			it.done(r)
+		case 2:
+			if n := t.arrayLen(8, true); n >= 0 {
+				m.Revoked = make([]int64, 0, min(n, prealloc))
+				for ; n > 0 && t.err == nil; n-- {
+					var e int64
+					e = t.int64()
+					m.Revoked = append(m.Revoked, e)
+				}
+			}
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

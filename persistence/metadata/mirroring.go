@@ -228,6 +228,9 @@ type MirrorState struct {
 	SourceAutoCreates bool
 	Deletions         *messages.AccessDeletions // nil until the source has deleted a user or an ACL
 	Risks             *messages.KnownRisks      // nil if there are none
+	// Revoked has the [messages.TargetCopy.Hash] of the latest copies that an operator has deleted or replaced here, or
+	// is nil. A return needs them to tell what was revoked here from what was added on the source.
+	Revoked *[]int64
 }
 
 // Declaration holds the parts of the last applied declaration that the next one needs to tell an edit
@@ -255,6 +258,9 @@ func MirrorStateRecord(mirror string, s MirrorState) *wire.MirrorStateRecord {
 	r.SourceSince = s.SourceSince
 	r.SourceAutoCreates = s.SourceAutoCreates
 	r.FirstSource = s.FirstSource
+	if s.Revoked != nil {
+		r.Revoked = slices.Clone(*s.Revoked)
+	}
 	for _, k := range s.Risks.List() {
 		r.Risks = append(r.Risks, wire.MirrorStateRecordRisk{
 			Kind:        k.Kind,
@@ -307,6 +313,9 @@ func (b *builder) setMirrorState(r *wire.MirrorStateRecord) error {
 		SourceAutoCreates: r.SourceAutoCreates,
 	}
 	m.State.FirstSource = r.FirstSource
+	if len(r.Revoked) > 0 {
+		m.State.Revoked = new(r.Revoked)
+	}
 	if r.Declared {
 		m.State.Declared = &Declaration{Source: nilIfEmpty(r.DeclaredSource), Exclude: nilIfEmpty(r.DeclaredExclude)}
 	}

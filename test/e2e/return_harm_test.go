@@ -15,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/proc"
 	"kagami/test/testkit"
@@ -24,8 +23,9 @@ import (
 // harmTest is a return to a Kafka cluster that allows everything for which it has no ACL.
 type harmTest struct {
 	*fixture
-	// revoked was deleted on Kagami, harmless and cluster were added there, and shared is on both clusters.
-	revoked, harmless, cluster, shared aclBinding
+	// revoked was deleted on Kagami, and shared is on both clusters. The others were added on Kagami. On Kafka, first
+	// and cluster would be the first ACLs of their resources.
+	revoked, harmless, first, cluster, shared aclBinding
 }
 
 // The topics of a harmTest have 100 records in common.
@@ -52,17 +52,11 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	w.connect(clusterTestTimeout)
 	w.diverge()
 
-	plan := w.runJSON(1, "m", "reverse --yes", "--acls", acceptAnyRisk, "--keep-kagami", "acl-*")
-	w.requireRefusals(plan, "need a decision")
+	plan := w.runJSON(1, "m", "reverse --yes --lock-out-writers")
 	require.Contains(t, strings.Join(plan.RiskLines(), "\n"), "listeners EXTERNAL")
-	open := undecidedNames(plan)
-	require.Len(t, open, 3, "%+v", plan.Differences)
-	require.Contains(t, open, shortLived+"/retention.ms")
-	start := []string{
-		"--acls", acceptAnyRisk, w.targetConfig("guest.client.listeners=EXTERNAL"),
-		"--keep-target", open["ALLOW User:ops ALTER CLUSTER kafka-cluster from *"],
-		"--keep-kagami", "*/retention.ms," + open["ALLOW User:fired READ TOPIC secret from *"],
-	}
+	require.Contains(t, strings.Join(plan.RiskLines(), "\n"), "such resources stay open there")
+	require.Contains(t, strings.Join(plan.Notes, "\n"), "retention.ms from 60000 to 604800000")
+	start := []string{acceptAnyRisk, w.targetConfig("guest.client.listeners=EXTERNAL")}
 	awaitRestored := w.rememberTargetSettings(expired, shortLived)
 	w.startReturn("m", start...)
 	w.abortReturn("m")
@@ -77,33 +71,14 @@ func TestReturnNeverHarmsKafka(t *testing.T) {
 	w.checkAdminClients(w.source.Bootstrap(), guest, external)
 
 	w.alterConfig(w.b, retried, "max.message.bytes", "5000000")
-	held, err := w.tryCommand("m", "switchover --yes")
-	require.NoError(t, err)
-	require.Equal(t, 1, held.Code)
-	require.Contains(t, held.Stderr, retried+"/max.message.bytes")
-	require.Equal(t, map[string]string{retried + "/max.message.bytes": retried + "/max.message.bytes"},
-		undecidedNames(w.returnStatus("m")))
 	logs := w.snapshotLogs(w.b, shortLived, expired, retried)
-	w.finishReturn("m", "--keep-kagami", retried+"/max.message.bytes")
+	w.finishReturn("m")
 	w.awaitState("m", "MIRRORING", shortLived, expired, retried)
 	require.NoError(t, AwaitConverged(w.ctx, w.a, w.b, shortLived, expired, retried))
 	w.requireReturned(logs)
 	w.checkOutcome()
 	w.alterConfig(w.a, shortLived, "retention.ms", "60000") // Nothing else has changed.
 	awaitRestored()
-}
-
-// undecidedNames returns the names of the differences that need a decision, by ACL or by name.
-func undecidedNames(report messages.TargetReport) map[string]string {
-	names := map[string]string{}
-	for _, d := range report.Differences {
-		if d.Keep == "" && d.ACL != "" {
-			names[d.ACL] = d.Name
-		} else if d.Keep == "" {
-			names[d.Name] = d.Name
-		}
-	}
-	return names
 }
 
 func (w *harmTest) alterConfig(side *Side, topic, key, value string) {
@@ -117,11 +92,14 @@ func (w *harmTest) diverge() {
 	topics := []string{shortLived, expired, retried}
 	read := func(user string) aclBinding {
 		return aclBinding{
-			kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, "secret", "User:" + user, "*",
+			kmsg.ACLResourceTypeTopic, kmsg.ACLResourcePatternTypeLiteral, retried, "User:" + user, "*",
 			kmsg.ACLOperationRead, kmsg.ACLPermissionTypeAllow,
 		}
 	}
-	w.revoked, w.harmless, w.shared, w.cluster = read("fired"), read("hired"), read("staying"), read("ops")
+	w.revoked, w.harmless, w.shared, w.cluster = read("fired"), read("hired"), read("ANONYMOUS"), read("ops")
+	w.first = read("hired")
+	w.first.name = expired
+	w.shared.op = kmsg.ACLOperationAll
 	w.cluster.kind = kmsg.ACLResourceTypeCluster
 	w.cluster.name = "kafka-cluster"
 	w.cluster.op = kmsg.ACLOperationAlter
@@ -158,7 +136,10 @@ func (w *harmTest) diverge() {
 
 	w.commitOffset(w.b, "rewound", retried, 20)
 	w.alterConfig(w.b, shortLived, "retention.ms", "604800000")
-	require.NoError(t, errors.Join(deleteACL(w.ctx, w.b, w.revoked), addACLs(w.ctx, w.b, w.harmless, w.cluster)))
+	require.NoError(
+		t,
+		errors.Join(deleteACL(w.ctx, w.b, w.revoked), addACLs(w.ctx, w.b, w.harmless, w.first, w.cluster)),
+	)
 	for _, topic := range topics { // These records are older than a minute.
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), topic, Records{Count: 500, From: 1000, PerFlush: 50}))
 	}
@@ -167,7 +148,7 @@ func (w *harmTest) diverge() {
 func (w *harmTest) checkOutcome() {
 	t := w.t
 	for side, want := range map[*Side][]aclBinding{
-		w.a: {w.harmless, w.shared}, w.b: {w.cluster, w.harmless, w.shared},
+		w.a: {w.harmless, w.shared}, w.b: {w.cluster, w.first, w.harmless, w.shared},
 	} {
 		testkit.Await(t, "the ACLs of "+side.Name, func() error {
 			got, err := listACLs(w.ctx, side)

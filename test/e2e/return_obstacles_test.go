@@ -57,11 +57,11 @@ func TestReturnReportsItsObstaclesBeforeTheSwitchover(t *testing.T) {
 
 	w.checkDeletedTopics()
 	w.checkLateTopic()
-	denial := w.checkDenial()
-	w.checkMissingUser(denial)
-	w.checkChangedPassword(denial)
+	w.checkDenial()
+	w.checkMissingUser()
+	w.checkChangedPassword()
 	logs := w.snapshotLogs(w.b, "k-orders", "k-recreated", "k-late")
-	w.finishReturn("m", denial)
+	w.finishReturn("m")
 	w.requireReturned(logs)
 	w.awaitRetention("3600000000")
 
@@ -176,35 +176,39 @@ func (w obstacleTest) checkLateTopic() {
 	w.startReturn("m", acceptAnyRisk, "--topics=k-.*")
 }
 
-// checkDenial returns the option that has the denial deleted.
-func (w obstacleTest) checkDenial() string {
-	const undecided, risk = "changed since the plan", "DENY ACLs that would refuse applications"
+// checkDenial fences the target, and then runs the command that the refusal prints.
+func (w obstacleTest) checkDenial() {
+	const risk = "DENY ACL that would refuse applications"
 	require.NoError(w.t, addACLs(w.ctx, w.a, shopWrites(kmsg.ACLPermissionTypeDeny)))
 	w.awaitApplied()
-	name := regexp.MustCompile(`acl-[0-9a-f]{12}`).FindString(w.requireRefused(undecided))
-	w.requireRefused(undecided, "--keep-kagami=acl-*") // only its name deletes an ACL
-	w.requireRefused(risk, "--keep-target="+name)
-	w.kagami(0, "reverse", "--yes", "--keep-target="+name)
+	options := regexp.MustCompile(
+		`kafka-acls.sh --bootstrap-server \S+ (.*)`,
+	).FindStringSubmatch(
+		w.requireRefused(risk),
+	)
 	w.requireRisk(risk)
-	w.requireRefused(risk, "--keep-kagami=*/retention.ms")
-	return "--keep-kagami=" + name
+	args := strings.Fields(strings.ReplaceAll(options[1], "'", ""))
+	res, err := JavaTool(w.ctx, kafka.ACLs, append(args, "--force", "--bootstrap-server", w.source.Bootstrap())...)
+	require.NoError(w.t, err)
+	require.Zero(w.t, res.Code, res.Stdout+res.Stderr)
+	w.awaitApplied()
 }
 
-func (w obstacleTest) checkMissingUser(decision string) {
+func (w obstacleTest) checkMissingUser() {
 	const risk = "create them there: shop"
 	w.setPassword(w.b, "auditor", "unused-secret") // it has no ACL, and would be listed first
 	w.setPassword(w.b, "shop", "shop-secret")
 	w.requireRisk(risk)
-	w.requireRefused(risk, decision)
+	w.requireRefused(risk)
 	w.setPassword(w.a, "shop", "shop-secret")
-	w.kagami(0, "switchover", "--dry-run", decision)
+	w.kagami(0, "switchover", "--dry-run")
 }
 
-func (w obstacleTest) checkChangedPassword(decision string) {
+func (w obstacleTest) checkChangedPassword() {
 	w.setGuestPassword("second-secret")
-	out := w.kagami(1, "switchover", "--dry-run", decision)
+	out := w.kagami(1, "switchover", "--dry-run")
 	require.Regexp(w.t, "(?s)would not finish.*logins? to the target's broker", out)
-	out += w.kagami(1, "switchover", "--yes", "--timeout=6s", decision)
+	out += w.kagami(1, "switchover", "--yes", "--timeout=6s")
 	require.Equal(w.t, messages.ReturnCopying, w.returnStatus("m").Step(), "a repair must not pause writes")
 	w.awaitOutput("give kagami reverse the new settings", 1, "check", "--json")
 	w.requireRisk("new logins to the target's broker")

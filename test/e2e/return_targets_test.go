@@ -112,10 +112,10 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 				[]kadm.AlterConfig{{Name: "segment.bytes", Value: new("100000000")}}, name)
 			require.NoError(t, errors.Join(err, res[0].Err))
 		}
-		raiseSegmentSize(w.b)
+		w.startReturn(name, acceptAnyRisk)
+		raiseSegmentSize(w.b) // The plan would have raised it on the target too.
 		require.NoError(t, Produce(w.ctx, w.bootstrap(), name, Records{Count: 1, Size: 2 << 20, Random: true},
 			kgo.ProducerBatchMaxBytes(3<<20)))
-		w.runJSON(0, name, "reverse --yes", acceptAnyRisk, "--keep-target", name+"/segment.bytes")
 		testkit.Await(t, "a problem in the status", func() error {
 			report, err := w.adm.Target(w.ctx, messages.TargetRequest{
 				Action: messages.TargetStatus, Return: true, Mirror: name,
@@ -126,7 +126,6 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 			return err
 		})
 		w.abortReturn(name)
-		raiseSegmentSize(w.a)
 		logs := w.snapshotLogs(w.b, name)
 		w.startReturn(name, acceptAnyRisk)
 		w.finishReturn(name)

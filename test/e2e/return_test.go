@@ -116,13 +116,13 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 	require.Equal(t, producer, producerOf(logs[messages.TopicPartition{Topic: high}].batches),
 		"both clusters begin with the same producer ID")
 	target := w.targetConfig("bootstrap.servers=" + w.source.Bootstrap())
-	w.runJSON(0, "m", "reverse --dry-run", target, "--acls")
+	w.runJSON(0, "m", "reverse --dry-run", target)
 	// The broker creates an internal topic in the background, but before any topic that is requested later.
 	w.createTopic("later", 1, 1)
 	created, err := w.a.Admin.ListTopicsWithInternal(w.ctx)
 	require.NoError(t, err)
 	require.Equal(t, []string{"later"}, created.Names(), "a plan changes nothing")
-	w.startReturn("m", target, "--acls", acceptAnyRisk)
+	w.startReturn("m", target, "--dedicated", acceptAnyRisk)
 	w.switchBack("m")
 	w.requireReturned(logs)
 	require.Equal(t, highOffset+60, w.committedOffset(w.a, "app", high))
@@ -201,12 +201,12 @@ func (fix *fixture) checkUnusualLogs() {
 	require.NoError(t, err)
 	require.NoError(t, kerr.ErrorForCode(altered.ErrorCode))
 
-	awaitRestored := fix.rememberTargetSettings(topics...)
+	awaitRestored := fix.rememberTargetSettings(topics[:5]...) // The configs of the others follow Kagami's.
 	fix.createLocalTopic(created, 1, 1)
 	fix.commitOffset(fix.b, "app", large, 150)
 	all := append(topics, created)
 	fix.startReturn("m", fix.grantDocumentedACLs(all, "app", "share"), acceptAnyRisk,
-		"--topics", strings.Join(all, ","), "--keep-target", "*/*")
+		"--topics", strings.Join(all, ","))
 	logs := fix.snapshotLogs(fix.b, all...)
 	kept := messages.TopicPartition{Topic: trimmedThere}
 	logs[kept], err = fix.readRange(fix.b, kept, Ends{57, 301}, 301) // Only the difference is copied.
@@ -214,6 +214,8 @@ func (fix *fixture) checkUnusualLogs() {
 	fix.finishReturn("m")
 	awaitRestored()
 	fix.requireReturned(logs)
+	limit, _ := fix.topicConfig(fix.a, large, "max.message.bytes")
+	require.Equal(t, "8000000", limit)
 	require.EqualValues(t, 150, fix.committedOffset(fix.a, "app", large))
 	for topic, from := range map[string]int64{trimmedHere: 100, emptiedHere: 100, trimmedThere: 100, trimmedTail: 157} {
 		q, err := fix.adm.ListQuarantine(fix.ctx, topic)

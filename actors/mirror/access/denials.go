@@ -5,14 +5,12 @@ package access
 // cluster later becomes the standby.
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"kagami/fsm/protection"
 	"kagami/internal/config"
-	"kagami/internal/escape"
 	"kagami/messages"
 )
 
@@ -228,16 +226,10 @@ func (j *judgement) describeDenial(acl messages.ACL, names []string, effect deni
 	if j.standby.target != nil {
 		remove = "run on the target: kafka-acls.sh --remove"
 	}
-	command := []string{fmt.Sprintf("%s --deny-principal %s --deny-host %s --operation %s --resource-pattern-type %s",
-		remove, escape.Shell(acl.Principal), escape.Shell(acl.Host), acl.Operation,
-		strings.ToLower(acl.Pattern.String()))}
-	option := "--" + strings.ToLower(strings.ReplaceAll(acl.Type.String(), "_", "-"))
-	for _, name := range names {
-		command = append(command, option, escape.Shell(name))
-	}
 	f := protection.Finding{
 		Kind: protection.KindACLStandbyDenies, Risk: effect.likely, Topics: slices.Sorted(maps.Keys(effect.topics)),
-		Fix: "Topics reject writes anyway while they are mirrored. To remove the ACL, " + strings.Join(command, " "),
+		Fix: "Topics reject writes anyway while they are mirrored. To remove the ACL, " + remove + " " +
+			protection.DenialOptions(acl, names),
 	}
 	acl.Name = messages.ShortList(names)
 	problem := "an ACL that only " + j.standby.name + " has denies what the source allows"

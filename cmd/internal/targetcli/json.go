@@ -32,11 +32,10 @@ type Output struct {
 	Partitions []partitionOutput `json:"partitions,omitempty"`
 	Leftovers  []string          `json:"leftovers,omitempty"`
 
-	Planned     []messages.PlannedTopic    `json:"planned,omitempty"`
-	Adoptions   []messages.PlannedAdoption `json:"adoptions,omitempty"`
-	Replaced    []string                   `json:"replaced,omitempty"` // the topics that --replace has applied to
-	Differences []messages.Difference      `json:"differences,omitempty"`
-	Notes       []string                   `json:"notes,omitempty"`
+	Planned   []messages.PlannedTopic    `json:"planned,omitempty"`
+	Adoptions []messages.PlannedAdoption `json:"adoptions,omitempty"`
+	Replaced  []string                   `json:"replaced,omitempty"` // the topics that --replace has applied to
+	Notes     []string                   `json:"notes,omitempty"`
 	messages.Verdict
 }
 
@@ -80,7 +79,7 @@ func (r *Report) Output() Output {
 	out := Output{
 		Mirror: r.Mirror, Phase: r.Phase, Reversal: r.Reversal, Target: r.Address, ClusterID: r.ClusterID,
 		ThrottleBytes: r.ThrottleBytes, Dedicated: r.Dedicated, Abandoned: r.Abandoned, Problem: r.Problem,
-		Leftovers: r.Leftovers, Planned: r.Planned, Adoptions: r.Adoptions, Differences: r.Differences,
+		Leftovers: r.Leftovers, Planned: r.Planned, Adoptions: r.Adoptions,
 		NoChange: r.NoChange, Notes: r.Notes, Verdict: r.Verdict, Replaced: slices.Sorted(maps.Keys(r.Replaced)),
 	}
 	if g := r.Guest; g.BrokerID != 0 {

@@ -83,35 +83,6 @@ func (b *page) fullTable(header string, rows [][]any) {
 	_ = w.Flush() // a strings.Builder never fails
 }
 
-// writeDifferences lists the configs and ACLs that differ, beginning with the undecided and the harmful ones.
-func (r *Report) writeDifferences(b *page) {
-	var configs, acls [][]any
-	kept := map[string]int{}
-	rank := func(d messages.Difference) int64 { return 2*screen.If(d.Keep == "") + screen.If(d.Harm != "") }
-	for _, d := range highestFirst(r.Differences, rank) {
-		if d.Keep == "" {
-			kept["undecided"]++
-		} else {
-			kept["decided"]++
-		}
-		if d.Harm != "" {
-			kept["with possible harm"]++
-		}
-		keep := cmp.Or(d.Keep, "UNDECIDED")
-		harm := cmp.Or(d.Harm, "-")
-		if d.ACL == "" {
-			configs = append(configs, []any{d.Name, cmp.Or(d.Kagami, `""`), cmp.Or(d.Target, `""`), keep, harm})
-		} else {
-			acls = append(acls, []any{d.Name, d.ACL, d.Kagami, d.Target, keep, harm})
-		}
-	}
-	moreConfigs := b.table("DIFFERENCE KAGAMI TARGET KEEP HARM", configs)
-	moreACLs := b.table("DIFFERENCE ACL KAGAMI TARGET KEEP HARM", acls)
-	if moreConfigs || moreACLs {
-		b.linef("Differences in total: %s.", screen.Tally(kept))
-	}
-}
-
 // guest describes a guest, unless its plan has not got that far.
 func (b *page) guest(g messages.Guest, address string, node messages.NodeID, throttle int64) {
 	if g.Listener == "" {
@@ -211,9 +182,6 @@ func (r *Report) writeReturnPlan(b *page) {
 	}
 	b.table("TOPIC CONFIGS-MEANWHILE", interim)
 	b.table("TOPIC CONFIGS-TO-RESTORE", originals)
-	if r.Return.CopyACLs {
-		b.paragraphf("The switchover copies Kagami's ACLs to the target.")
-	}
 }
 
 // configs formats the configs of a new topic that differ from Kafka's defaults.

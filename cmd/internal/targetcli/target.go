@@ -350,7 +350,6 @@ func (r *Report) String() string {
 	}
 	r.writeAdoptions(&b)
 	r.writePlanned(&b)
-	r.writeDifferences(&b)
 	if r.listsPartitions && !r.isEndedReturn() {
 		r.writePartitions(&b)
 	}

@@ -18,11 +18,6 @@ func (b Batch) ofReturn(mirror string) []change {
 	}
 	before = earlier(before, now)
 	details := b.describeTarget(before, now)
-	for _, name := range slices.Sorted(maps.Keys(now.Return.Decisions)) {
-		if side := now.Return.Decisions[name]; side != before.Return.Decisions[name] {
-			details = append(details, fmt.Sprintf("--keep-%s %s", side, name))
-		}
-	}
 	c := change{Kind: messages.AuditReturn, Detail: strings.Join(details, "; ")}
 	c.From, c.To = returnState(before), returnState(now)
 	out := ofTargetTopics(before, now)
