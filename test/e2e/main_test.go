@@ -77,6 +77,8 @@ func sharedKafka(t *testing.T) *kafka.Cluster {
 	return c
 }
 
+// newFixture returns a single-node fixture for the shared source. A standby with an authorizer needs a source of its
+// own instead, because it would refuse the transactional IDs of other tests.
 func newFixture(t *testing.T, opts NodeOptions) *fixture {
 	t.Helper()
 	return newFixtureFor(t, sharedKafka(t), opts)

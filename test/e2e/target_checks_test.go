@@ -89,7 +89,7 @@ func TestGrantsToOperatorsDoNotHideThatApplicationsWouldBeRefused(t *testing.T) 
 	strict := func() map[string]string {
 		return settings("authorizer.class.name="+standardAuthorizer, "super.users=User:ANONYMOUS")
 	}
-	fix := newFixture(t, NodeOptions{Properties: strict()})
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{Properties: strict()})
 	fix.createTopic(topic, 1, 1)
 	testkit.Await(t, "a commit", func() error {
 		return fix.a.Admin.CommitAllOffsets(fix.ctx, group, kadm.OffsetsList{{Topic: topic, LeaderEpoch: -1}}.Offsets())

@@ -30,7 +30,7 @@ func checkForwarding(t *testing.T, version kafka.Version) {
 	c := kafka.Start(t, kafka.Options{Version: version, ClusterID: kafka.OtherClusterID, Properties: settings(
 		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
 		"super.users=User:ANONYMOUS", "broker.session.timeout.ms=9000")})
-	fix := newFixture(t, NodeOptions{})
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
 	fix.createTopic(topic, 1, 1)
 	fix.createMirror("m")
 	admin := connectSide(t, "C", c.Bootstrap()).Admin

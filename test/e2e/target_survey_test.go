@@ -51,7 +51,7 @@ func TestTargetIsAtRiskWhileTheGuestHasLostItsAccess(t *testing.T) {
 			"super.users=User:ANONYMOUS;User:broker",
 		),
 	})
-	fix := newFixture(t, NodeOptions{})
+	fix := newFixtureFor(t, kafka.Start(t, kafka.Options{}), NodeOptions{})
 	fix.createTopic(topic, 2, 1)
 	fix.produceToSource(topic, Records{Count: 10})
 	fix.createMirror("m")
