@@ -15,6 +15,8 @@ type Return struct {
 	CopyACLs *bool `json:"copyAcls,omitempty"`
 	// PlannedAt is the metadata offset of the plan, which has not seen the topics that were created later.
 	PlannedAt int64 `json:"plannedAt,omitempty"`
+	// Selection has the patterns of --topics, which also limit the topics that join later. It may be empty.
+	Selection []string `json:"selection,omitempty"`
 	// ReadsBack means that a switchover has asked for the comparison of the copy, and SwitchesOver that it has also
 	// asked for the move.
 	ReadsBack    bool `json:"readsBack,omitempty"`

@@ -99,7 +99,8 @@ type ReverseOptions struct {
 	Exclude []string `json:"exclude,omitempty"`
 	// NoTarget leaves this cluster as the standby.
 	NoTarget bool `json:"noTarget,omitempty"`
-	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics are selected.
+	// Topics holds regular expressions that select local topics. If it is empty, the mirror's topics are selected,
+	// and those that join a return.
 	Topics []string `json:"topics,omitempty"`
 	// Rehearse makes a plan check a later return, if the mirror has no target and nothing has failed over.
 	Rehearse bool `json:"rehearse,omitempty"`

@@ -497,6 +497,7 @@ type StartTarget struct {
 	Settings   map[string]string // for reaching the target; stored like passwords
 	Copies     []CopyChange      `json:",omitempty"` // those that are adopted
 	Partitions []TargetPartition `json:",omitempty"` // as the plan of a return has found them
+	Exclude    []string          `json:",omitempty"` // for a return; see [ReverseOptions]
 }
 
 // ChangeTarget updates the running target with the given ID. All fields but Mirror and ID are optional.

@@ -3,6 +3,8 @@ package messages
 // TopicStop describes the stop of a mirror topic. It is stored until the topic is started again.
 type TopicStop struct {
 	At int64 // when the stop was requested, in milliseconds since 1970; 0 if unknown
+	// MetadataOffset is that of the metadata on which the stop was decided, or 0 if it is unknown.
+	MetadataOffset int64
 	// Retired means that the topic is no longer expected to follow the source, so that it does not
 	// count against the mirror's protection.
 	Retired bool

@@ -3,7 +3,9 @@ package controller
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
+	"kagami/fsm/cycle/locate"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -25,6 +27,44 @@ func (p *targetPlanner) startReturn(c messages.StartTarget) error {
 		}
 	}
 	p.addRecords(newTargetRecords(c)...)
+	m := p.img.Mirror(c.Target.Mirror)
+	return p.storePatterns(m, m.Patterns().Retire(c.Exclude))
+}
+
+// checkJoined fails if the feed has decided on next without knowing that a topic was created or deleted. Once next
+// rejects commits, its topics are final, and it gets a note about the new ones that stay.
+func (p *targetPlanner) checkJoined(stored, next *metadata.Target) error {
+	isGone := func(t messages.TargetTopic) bool {
+		local := p.img.Topic(t.Name)
+		return stored.Named(t.Name).Name == "" && (local == nil || local.CreatedAt != t.CreatedAt)
+	}
+	becomesFinal := next.Rejects(messages.PlainCommits) && !stored.Rejects(messages.PlainCommits)
+	if slices.ContainsFunc(next.Topics, isGone) || (becomesFinal && len(locate.Joining(p.img, stored)) > 0) {
+		return fmt.Errorf("%w: the topics of the return have changed meanwhile", messages.ErrInvalidRequest)
+	}
+	if !becomesFinal {
+		return nil
+	}
+
+	var staying []string
+	for _, t := range locate.Unattached(p.img, stored.Return.PlannedAt) {
+		staying = append(staying, t.Name)
+	}
+	if len(staying) > 0 {
+		next.Notes = append(slices.Clip(next.Notes), "these topics were created during the return, and stay on Kagami "+
+			"because the mirror's patterns or --topics leave them out: "+messages.ShortList(staying))
+	}
+	return nil
+}
+
+// checkNotMoving refuses a new topic that would belong into a return whose topics are final.
+func checkNotMoving(image *metadata.Image, name string) error {
+	for _, m := range image.Mirrors() {
+		if t := image.Return(m.Name); t.Runs() && t.Rejects(messages.PlainCommits) && locate.WouldJoin(image, t)(name) {
+			return fmt.Errorf("%w: the topics of mirror %s are moving to the target cluster %s; create topic %s there",
+				messages.ErrPolicyViolation, m.Name, t.ClusterID, name)
+		}
+	}
 	return nil
 }
 
@@ -90,6 +130,9 @@ func (p *targetPlanner) changeReturn(stored, next *metadata.Target, c messages.C
 	}
 	if next.Step() != stored.Step() && !stored.Feeds() {
 		return fmt.Errorf("%w: the return of mirror %s has been removed", messages.ErrInvalidRequest, c.Mirror)
+	}
+	if err := p.checkJoined(stored, next); err != nil {
+		return err
 	}
 	if c.Connection != nil {
 		p.addRecords(metadata.SettingsRecord(c.Mirror, true, c.Connection.Settings))

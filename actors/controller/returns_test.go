@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm/cycle/locate"
 	"kagami/messages"
 )
 
@@ -34,12 +35,14 @@ func failedOver(t *testing.T) *fixture {
 	return f
 }
 
-// changeOfReturn returns the command for "fence", a stage of all topics, or a phase.
+// changeOfReturn returns the command for "commits", "fence", a stage of all topics, or a phase.
 func (f *fixture) changeOfReturn(step string) messages.ChangeTarget {
 	c := messages.ChangeTarget{Mirror: "m", ID: "back"}
 	switch step {
 	case "fence":
 		c.Return = &messages.ReturnChange{Fence: true}
+	case "commits":
+		c.Return = &messages.ReturnChange{Commits: messages.PlainCommits}
 	case "RELEASING", "PROMOTED":
 		for _, t := range f.img.Return("m").Topics {
 			t.Stage = messages.TargetStage(step)
@@ -175,4 +178,46 @@ func TestLineageAndHoldingDoNotOverwriteEachOther(t *testing.T) {
 	storeEpoch(6)
 	require.EqualValues(t, 5, fenced.Return("m").Partitions[tp].Epoch())
 	require.EqualValues(t, 7, f.img.Return("m").Partitions[tp].VerifiedTo)
+}
+
+func creationOf(name string) messages.CreateTopics {
+	return messages.CreateTopics{Topics: []messages.NewTopic{{Name: name, Partitions: 1, ReplicationFactor: 1}}}
+}
+
+func TestOnlyTopicsFromAfterTheStopJoinTheNextReturn(t *testing.T) {
+	f := newFixture(t)
+	f.createMirror("m")
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "a"), Include: []string{".*"}})
+	f.mustRun(creationOf("before"))
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{".*"}, AtMillis: 1})
+	f.mustRun(creationOf("since"))
+	require.Equal(t, []string{"since"}, locate.JoiningNext(f.img, "m", locate.Mirror(f.img, "m", nil)))
+}
+
+func TestSwitchoverOfAReturnLeavesNoNewTopicBehindUnnoticed(t *testing.T) {
+	f := failedOver(t)
+	start := f.startOfReturn("a")
+	start.Target.Return = &messages.Return{PlannedAt: f.img.Offset(), Selection: []string{"a", "new.*"}}
+	start.Exclude = []string{"new-excluded"}
+	f.mustRun(creationOf("new")) // during the plan
+	f.mustRun(start)
+	f.mustRun(creationOf("new-excluded"))
+	f.mustRun(creationOf("unselected"))
+	require.ErrorContains(t, f.run(f.changeOfReturn("commits")).Err, "have changed")
+
+	join := messages.ChangeTarget{Mirror: "m", ID: "back", Topics: f.startOfReturn("a", "new").Target.Topics}
+	f.mustRun(messages.DeleteTopics{Names: []string{"new"}})
+	f.mustRun(creationOf("new"))
+	require.ErrorContains(t, f.run(join).Err, "have changed")
+	join.Topics = f.startOfReturn("a", "new").Target.Topics
+	f.mustRun(join)
+
+	f.advanceReturn("commits fence")
+	require.True(t, f.img.Topic("new").IsWriteFenced())
+	require.Len(t, f.img.Return("m").Notes, 1)
+	require.Contains(t, f.img.Return("m").Notes[0], ": new-excluded, unselected")
+	requireItemErrors(t, f.run(creationOf("newer")), messages.ErrPolicyViolation)
+	f.mustRun(creationOf("other"))
+	f.advanceReturn("REMOVING")
+	f.mustRun(creationOf("newer"))
 }

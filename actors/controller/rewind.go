@@ -28,7 +28,7 @@ func (p *stopPlanner) rewindTopics(c messages.StopMirrorTopics, changed map[stri
 		}
 		restored := p.restoreConfigs(t, planned)
 		p.applyDeferredConfigs(restored)
-		stop := describeStop(c, jumps, restored)
+		stop := p.describeStop(c, jumps, restored)
 		stop.RewindTo = c.Rewind.At
 		stop.Kept = planned.Kept
 		stop.Consistent = planned.Kept

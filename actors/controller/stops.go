@@ -68,7 +68,7 @@ func (p *stopPlanner) describeStops(c messages.StopMirrorTopics, changed map[str
 	if c.AtMillis != 0 {
 		jumps := p.img.Mirror(c.Mirror).JumpRules()
 		for topic := range changed {
-			stops[topic] = describeStop(c, jumps, p.img.Topic(topic))
+			stops[topic] = p.describeStop(c, jumps, p.img.Topic(topic))
 		}
 	}
 	for _, requested := range c.Topics {
@@ -92,10 +92,13 @@ func (p *stopPlanner) describeStops(c messages.StopMirrorTopics, changed map[str
 	}
 }
 
-func describeStop(c messages.StopMirrorTopics, jumps config.JumpRules, t *metadata.Topic) messages.TopicStop {
+func (p *stopPlanner) describeStop(
+	c messages.StopMirrorTopics, jumps config.JumpRules, t *metadata.Topic,
+) messages.TopicStop {
 	return messages.TopicStop{
 		At: c.AtMillis, Consistent: c.Consistent, Switchover: c.Switchover, Partitions: int32(len(t.Partitions)),
 		Failover: c.OffsetJump, OffsetJump: c.OffsetJump && jumps.Applies(t.Name, len(t.Partitions), t.Configs),
+		MetadataOffset: p.img.Offset(),
 	}
 }
 

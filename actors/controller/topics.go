@@ -41,6 +41,9 @@ func (p *topicPlanner) createTopics(c messages.CreateTopics) {
 		before := len(p.records)
 		var item messages.Item
 		item.Err = p.checkCollision(t.Name)
+		if item.Err == nil && p.img.Topic(t.Name) == nil {
+			item.Err = checkNotMoving(p.img, t.Name)
+		}
 		if item.Err == nil {
 			item, item.Err = p.createTopic(t)
 		}

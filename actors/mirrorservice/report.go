@@ -90,6 +90,7 @@ func (n *Node) Report(name string) *protection.Report {
 	r.Findings = append(waivers.Apply(r.Findings), n.findDamage(image, name, topics)...)
 	r.Unwritten, r.Unexamined = n.config.Targets.Unwritten(topics)
 	r.Cycle = locate.Mirror(image, name, r.Observer())
+	r.Joining = locate.JoiningNext(image, name, r.Cycle)
 	target.NoteMissingLogins(r.Cycle, image, m, n.config.Secrets)
 	r.AddFixes(m.Configs[config.BootstrapServers])
 	r.Pending = slices.DeleteFunc(protection.Checks(), func(c protection.Check) bool {

@@ -13,6 +13,7 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch/kraft"
+	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
 	"kagami/internal/config"
 	"kagami/messages"
@@ -35,6 +36,9 @@ type mirrorJob struct {
 	// progress is the compiled mirror.progress.topics of mirror.
 	progress *messages.Patterns
 	mirror   *metadata.Mirror
+	// joining is [locate.Joining] in the image joiningIn.
+	joining   []*metadata.Topic
+	joiningIn *metadata.Image
 }
 
 func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
@@ -89,6 +93,14 @@ func (j *mirrorJob) Topics(image *metadata.Image) ([]feed.LocalTopic, error) {
 	stored := j.Stored(image)
 	seen := j.run.observations()
 	topics := image.TopicsOf(stored)
+	if stored.Return != nil && image != j.joiningIn {
+		j.joiningIn = image
+		j.joining = locate.Joining(image, stored)
+	}
+	if len(j.joining) > 0 { // the feed stores them, as it does the new topics of a standing target
+		topics = slices.Concat(topics, j.joining)
+		slices.SortFunc(topics, func(a, b *metadata.Topic) int { return cmp.Compare(a.Name, b.Name) })
+	}
 	mirror := cmp.Or(image.Mirror(stored.Mirror), &metadata.Mirror{}).Configs
 	excluded := config.MirrorValues(mirror).String(config.MirrorTopicPropertiesExclude)
 	if j.topics == nil || seen.policy != j.policy || excluded != j.excluded || len(j.topics) > 2*len(topics) {

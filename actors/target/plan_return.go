@@ -34,9 +34,9 @@ type returnPlan struct {
 	partitions partitionMap
 }
 
-// startReturn plans a return of topics, and stores it if the request and the plan allow that.
+// startReturn plans a return, and stores it if the request and the plan allow that.
 func (s *Service) startReturn(
-	ctx context.Context, who messages.Requester, req messages.TargetRequest, topics []*metadata.Topic,
+	ctx context.Context, who messages.Requester, req messages.TargetRequest, c choice,
 ) (none messages.TargetReport, _ error) {
 	if err := controller.CheckNoReturn(s.node.Store.Image(), req.Mirror); err != nil {
 		return none, err
@@ -49,7 +49,9 @@ func (s *Service) startReturn(
 	}
 	defer p.Close()
 
-	p.report.Return = &messages.Return{PlannedAt: p.image.Offset()}
+	// The topics were chosen in c.image, so any later one has yet to join.
+	p.report.Return = &messages.Return{PlannedAt: c.image.Offset(), Selection: req.Reverse.Topics}
+	topics := c.topics
 	p.selectReturned(topics)
 	p.run(ctx, p.check)
 	summary := &messages.ReversalReport{
@@ -69,6 +71,7 @@ func (s *Service) startReturn(
 		for _, row := range p.report.Partitions {
 			cmd.Partitions = append(cmd.Partitions, row.Stored)
 		}
+		cmd.Exclude = req.Reverse.Exclude
 		started = cmd.Target
 		return cmd
 	})
@@ -133,7 +136,6 @@ func (p *planner) selectReturned(selected []*metadata.Topic) {
 	}
 
 	found := &p.Survey.Selection
-	found.Explicit = len(p.req.Reverse.Topics) > 0
 	for _, t := range selected {
 		if err := controller.CheckReturnable(t); err != nil {
 			reason := strings.TrimPrefix(err.Error(), messages.ErrInvalidRequest.Error()+": ")
@@ -142,6 +144,9 @@ func (p *planner) selectReturned(selected []*metadata.Topic) {
 		}
 		r.topics = append(r.topics, t)
 		r.rehearsal = r.rehearsal || t.IsMirrored()
+		if t.Mirror == "" {
+			found.Joining = append(found.Joining, t.Name)
+		}
 	}
 
 	names := guest.Names(selected)

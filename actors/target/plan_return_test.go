@@ -1,11 +1,13 @@
 package target
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"kagami/actors/guest"
+	"kagami/fsm/cycle"
 	"kagami/fsm/feed"
 	"kagami/fsm/plan"
 	"kagami/internal/config"
@@ -33,33 +35,52 @@ func TestPlanWarnsBeforeForgettingLockedTopics(t *testing.T) {
 	}
 }
 
-func TestTopicsThatStayBehindAreARiskUnlessTheOperatorSelects(t *testing.T) {
+// failedOverWithNewTopics returns an image in which mirror m has stopped the topic k-orders at offset 100.
+func failedOverWithNewTopics(t *testing.T) *metadata.Image {
+	t.Helper()
 	var records []metadata.Record
-	for i, name := range []string{"orders", "created-since", messages.ConsumerOffsetsTopic} {
+	for mirror, patterns := range map[string]string{"m": "k-.*", "other": "k-shared"} {
+		records = append(records,
+			metadata.ConfigRecord(messages.ResourceClusterMirror, mirror, "mirror.topics.include", &patterns))
+	}
+	for i, name := range []string{"k-orders", "k-old", "k-new", "k-next", "k-shared", "own"} {
 		id := messages.TopicID{byte(i + 1), 1}
-		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: -1},
+		records = append(records, &wire.TopicRecord{Name: name, TopicID: id, CreatedAt: int64(99 + i)},
 			metadata.PartitionRecord(id, 0, metadata.Partition{}))
 	}
-	applied, err := metadata.EmptyImage().Apply(0, records)
+	applied, err := metadata.EmptyImage().Apply(0, append(records,
+		metadata.ConfigRecord(messages.ResourceTopic, "k-orders", messages.MirrorNameConfig, new("m.stopped")),
+		metadata.TopicStopRecord(messages.TopicID{1, 1}, messages.TopicStop{MetadataOffset: 100})))
 	require.NoError(t, err)
-	report := func(options messages.ReverseOptions) (r messages.TargetReport) {
-		p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Return}}, image: applied.New}
-		p.req.Reverse = &options
-		p.selectReturned([]*metadata.Topic{applied.New.Topic("orders")})
-		r.Verdict, r.Notes = plan.Report(p.Survey)
-		return r
-	}
-	want := []string{
-		"these topics belong to no mirror and stay on this cluster unless --topics selects them: created-since",
-	}
+	return applied.New
+}
 
-	byDefault := report(messages.ReverseOptions{})
-	require.Equal(t, []messages.PlanRisk{{Kind: "unselected-topics", Text: want[0]}}, byDefault.Risks)
-	require.Empty(t, byDefault.Notes)
+func TestTopicJoinsAReturnOnlyIfItIsNewAndOnlyThisMirrorSelectsIt(t *testing.T) {
+	image := failedOverWithNewTopics(t)
+	for _, tc := range []struct{ topics, exclude, want string }{
+		{want: "k-new,k-next,k-orders"},
+		{topics: ".*", want: "k-new,k-next,k-orders"},
+		{topics: "k-orders", want: "k-orders"},
+		{topics: "k-orders,k-n.w,own", want: "k-new,k-orders,own"},
+		{exclude: "k-next", want: "k-new,k-orders"},
+		{topics: ".*", exclude: "k-orders", want: "k-new,k-next"},
+	} {
+		_, selected, err := selectForReversal(image, "m", messages.ReverseOptions{
+			Topics: messages.ParseList(tc.topics), Exclude: messages.ParseList(tc.exclude),
+		}, 0)
+		require.NoError(t, err)
+		require.Equal(t, tc.want, messages.FormatList(selected.In(cycle.OnKagami)), "%+v", tc)
+	}
+}
 
-	selected := report(messages.ReverseOptions{Topics: []string{"orders"}})
-	require.Empty(t, selected.Risks)
-	require.Equal(t, want, selected.Notes)
+func TestPlanNamesTheTopicsThatJoinAndThoseThatStay(t *testing.T) {
+	image := failedOverWithNewTopics(t)
+	p := planner{Plan: &guest.Plan{Survey: &plan.Survey{Operation: plan.Return}}, image: image}
+	p.selectReturned([]*metadata.Topic{image.Topic("k-new"), image.Topic("k-orders")})
+	verdict, notes := plan.Report(p.Survey)
+	require.Empty(t, verdict.Risks)
+	require.Regexp(t, "join the return: k-new\n.*stay on this cluster.*: k-next, k-old, k-shared, own$",
+		strings.Join(notes, "\n"))
 }
 
 func TestOlderRecordsAreALossIfTheStandbyLackedThem(t *testing.T) {

@@ -55,8 +55,7 @@ func (s *Service) localSwitchoverPlan(ctx context.Context, id string) (out messa
 	r.mu.Lock()
 	ofFeed := r.status.Findings
 	r.mu.Unlock()
-	late := findLateTopics(s.node.Store.Image(), r.stored())
-	for _, f := range r.unwaivedRisks(slices.Concat(late, findings, ofFeed)) {
+	for _, f := range r.unwaivedRisks(slices.Concat(findings, ofFeed)) {
 		out.Risks = append(out.Risks, f.String())
 		out.Waivers = append(out.Waivers, f.Waivers()...)
 	}

@@ -6,13 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"kagami/actors/guest"
 	"kagami/fetch/kraft"
-	"kagami/fsm/cycle"
-	"kagami/fsm/cycle/locate"
 	"kagami/fsm/feed"
 	"kagami/fsm/protection"
-	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
@@ -70,14 +66,11 @@ func addStoredPartitions(report *messages.TargetReport, image *metadata.Image, t
 // addReturn adds a mirror's return to a report, with what would stall its switchover or harm the applications.
 func (ts *Targets) addReturn(r *protection.Report, image *metadata.Image, mirror string, now time.Time) {
 	r.Return = ts.describeReturn(image, mirror, now)
-	r.Findings = append(r.Findings, findLeftByAbort(image, mirror)...)
-	r.Findings = append(r.Findings, findReclaimedFromReturn(image, mirror)...)
 	if r.Return == nil {
 		return
 	}
 
 	t := image.Return(mirror)
-	r.Findings = append(r.Findings, findLateTopics(image, t)...)
 	if h := ts.heardOf(t, now); t.Feeds() && h.err == nil {
 		for _, f := range h.Findings {
 			f.Topics = slices.Clone(f.Topics)
@@ -120,95 +113,4 @@ func (ts *Targets) describeReturn(image *metadata.Image, mirror string, now time
 		r.Problem = h.err.Error()
 	}
 	return r
-}
-
-// findLateTopics reports the topics that clients have created here since the plan of the return t.
-// Their applications would move to a cluster that lacks them.
-func findLateTopics(image *metadata.Image, t *metadata.Target) []protection.Finding {
-	if !t.Feeds() && !t.IsFenced() {
-		return nil
-	}
-
-	late := lateTopics(image, t)
-	if len(late) == 0 {
-		return nil
-	}
-
-	return []protection.Finding{{
-		Kind:   protection.KindLateTopics,
-		Risk:   true,
-		Topics: late,
-		For:    guest.Names(image.TopicsOf(t)),
-		Text: "created here after the return began, and so not copied to " + t.Address +
-			"; see docs/how-to/return.md#topics-that-were-created-meanwhile",
-	}}
-}
-
-// findLeftByAbort notes the topics of no mirror that the next return must name, because a removed one had them or
-// has missed them.
-func findLeftByAbort(image *metadata.Image, mirror string) []protection.Finding {
-	m := image.Mirror(mirror)
-	t := image.Return(mirror)
-	if t == nil || t.Runs() || t.IsFenced() {
-		return nil
-	}
-
-	waiting := slices.DeleteFunc(image.TopicsOf(t), func(local *metadata.Topic) bool {
-		p := locate.Topic(image, mirror, local, 0)
-		hadReturn := local.Stop.OldSource != nil && local.Stop.OldSource.Rewritten // since its last failover
-		return !hadReturn || p.State != cycle.OnKagami || p.Has(cycle.Retired)
-	})
-	waivers := protection.Waivers(config.MirrorValues(m.Configs).List(config.MirrorChecksWaived))
-	left := slices.DeleteFunc(lateTopics(image, t), func(name string) bool {
-		isWaived := slices.Contains(waivers, string(protection.KindLateTopics)) ||
-			waivers.Covers(protection.KindLateTopics, name)
-		return isWaived && t.Named(name).Name == ""
-	})
-
-	if len(waiting) == 0 || len(left) == 0 {
-		return nil
-	}
-
-	return []protection.Finding{{
-		Kind:   protection.KindLateTopics,
-		Topics: left,
-		For:    guest.Names(waiting),
-		Text:   needsNamingText,
-	}}
-}
-
-const needsNamingText = "created on this cluster, so the next kagami reverse needs --topics"
-
-// findReclaimedFromReturn is like findLeftByAbort for the topics that a failover has taken back after their return.
-func findReclaimedFromReturn(image *metadata.Image, mirror string) []protection.Finding {
-	t := image.Return(mirror)
-	if t == nil || t.Runs() || !t.IsFenced() {
-		return nil
-	}
-
-	isExcluded := excludedBy(image.Mirror(mirror))
-	reclaimed := slices.DeleteFunc(image.TopicsOf(t), func(local *metadata.Topic) bool {
-		isWritableHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
-		return !isWritableHere || isExcluded(local)
-	})
-	if len(reclaimed) == 0 {
-		return nil
-	}
-	return []protection.Finding{
-		{Kind: protection.KindLateTopics, Topics: guest.Names(reclaimed), Text: needsNamingText},
-	}
-}
-
-// lateTopics returns the writable topics of no mirror that are newer than the plan of t, or that its removal has left.
-func lateTopics(image *metadata.Image, t *metadata.Target) (names []string) {
-	isExcluded := excludedBy(image.Mirror(t.Mirror))
-	for _, local := range image.Topics() {
-		staysHere := local.Mirror == "" && local.Returning == "" && !local.IsWriteFenced()
-		isNew := !messages.IsInternalTopic(local.Name) && local.CreatedAt > t.Return.PlannedAt && !isExcluded(local)
-		wasAborted := !t.Runs() && !t.IsFenced() && t.Topic(local).Name != ""
-		if staysHere && (isNew || wasAborted) {
-			names = append(names, local.Name)
-		}
-	}
-	return names
 }

@@ -107,57 +107,6 @@ func TestCheckOfUsersDescribesTheTarget(t *testing.T) {
 	}
 }
 
-func TestTopicThatIsCreatedDuringAReturnIsARisk(t *testing.T) {
-	topic := func(name string, createdAt int64) metadata.Record {
-		return &wire.TopicRecord{Name: name, TopicID: messages.NewTopicID(), CreatedAt: createdAt}
-	}
-	applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
-		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "bootstrap.servers", new("a:1")),
-		topic("t", 1), topic("unselected", 2), topic("late", 3), topic(messages.ShareGroupStateTopic, 4),
-		metadata.TargetRecord(messages.Target{
-			Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Return: &messages.Return{PlannedAt: 2},
-			Topics: []messages.TargetTopic{{Name: "t", CreatedAt: 1}},
-		}),
-	})
-	require.NoError(t, err)
-	var r protection.Report
-	new(Targets).AddToReport(&r, applied.New, "m", time.Now(), time.Minute)
-	selected := r.Select(func(name string) bool { return name == "t" })
-	found, _ := protection.Find(selected.Findings, protection.KindLateTopics)
-	require.True(t, found.Risk)
-	require.Equal(t, []string{"late"}, found.Topics)
-}
-
-func TestRemovedReturnNamesTheTopicsForTheNextOne(t *testing.T) {
-	id := messages.NewTopicID()
-	find := func(stop messages.TopicStop) []protection.Finding {
-		records := []metadata.Record{
-			metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.checks.waived",
-				new("late-topics:waived")),
-			&wire.TopicRecord{Name: "t", TopicID: id, CreatedAt: 1},
-			metadata.ConfigRecord(messages.ResourceTopic, "t", "mirror.name", new("m.stopped")),
-			metadata.TopicStopRecord(id, stop),
-		}
-		for i, name := range []string{"own", "unselected", "late", "waived"} {
-			records = append(records, &wire.TopicRecord{
-				Name: name, TopicID: messages.NewTopicID(), CreatedAt: int64(2 + i),
-			})
-		}
-		applied, err := metadata.EmptyImage().Apply(0, append(records, metadata.TargetRecord(messages.Target{
-			Mirror: "m", ID: "1", Phase: messages.TargetRemoved, Return: &messages.Return{PlannedAt: 3},
-			Topics: []messages.TargetTopic{{Name: "own", CreatedAt: 2}, {Name: "t", CreatedAt: 1}},
-		})))
-		require.NoError(t, err)
-		return findLeftByAbort(applied.New, "m")
-	}
-	rewritten := &messages.OldSource{Rewritten: true}
-	found := find(messages.TopicStop{OldSource: rewritten})
-	require.Len(t, found, 1)
-	require.Equal(t, []string{"late", "own"}, found[0].Topics)
-	require.Empty(t, find(messages.TopicStop{}), "after another failover")
-	require.Empty(t, find(messages.TopicStop{OldSource: rewritten, Retired: true}))
-}
-
 func TestUndoIsNotOfferedForATopicThatHasGrown(t *testing.T) {
 	var targets Targets
 	targets.unwritten.Store(&map[stopID]bool{{topic: "same"}: true, {topic: "grown"}: true})

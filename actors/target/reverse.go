@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"kagami/actors/controller"
 	"kagami/actors/guest"
@@ -32,25 +33,29 @@ func excludedBy(m *metadata.Mirror) func(*metadata.Topic) bool {
 }
 
 // selectForReversal returns the positions of a mirror's topics, and of those that a request selects. Patterns can also
-// select retired topics, and topics of no mirror.
+// select retired topics. A topic of no mirror is selected if it joins a return, or by its exact name.
 func selectForReversal(
-	image *metadata.Image, mirror string, topics []string, observed cycle.Facts,
+	image *metadata.Image, mirror string, o messages.ReverseOptions, observed cycle.Facts,
 ) (all, selected cycle.Positions, _ error) {
-	patterns, err := messages.CompilePatterns(topics)
-	if err != nil {
+	patterns, err := messages.CompilePatterns(o.Topics)
+	excluded, excludeErr := messages.CompilePatterns(o.Exclude)
+	if err = cmp.Or(err, excludeErr); err != nil {
 		return nil, nil, err
 	}
 
 	all = locate.Mirror(image, mirror, func(string) cycle.Facts { return observed })
+	joining := slices.Sorted(slices.Values(append(locate.JoiningNext(image, mirror, all), patterns.Names()...)))
 	selected = cycle.Positions{}
 	for _, t := range image.Topics() {
 		p, isKnown := all[t.Name]
-		isDefault := len(topics) == 0 && (!p.Has(cycle.Retired) || t.Returning != "")
-		switch {
-		case isKnown && (isDefault || patterns.Match(t.Name)):
+		_, mayJoin := slices.BinarySearch(joining, t.Name)
+		if !isKnown && t.Mirror == "" && mayJoin && !messages.IsInternalTopic(t.Name) {
+			p = locate.Topic(image, mirror, t, observed)
+		}
+		isDefault := len(o.Topics) == 0 && (!p.Has(cycle.Retired) || t.Returning != "")
+		staysHere := excluded.Match(t.Name) && (p.State == cycle.OnKagami || p.State == cycle.Split)
+		if p.State != "" && !staysHere && (isDefault || patterns.Match(t.Name)) {
 			selected[t.Name] = p
-		case t.Mirror == "" && patterns.Match(t.Name) && !messages.IsInternalTopic(t.Name):
-			selected[t.Name] = locate.Topic(image, mirror, t, observed)
 		}
 	}
 	return all, selected, nil
@@ -66,7 +71,7 @@ func (s *Service) chooseReversal(ctx context.Context, req messages.TargetRequest
 	}
 
 	observed := cycle.KagamiSource.If(namesSource(m, req.Config) && s.isSourceKagami(ctx, m))
-	all, selected, err := selectForReversal(c.image, m.Name, req.Reverse.Topics, observed)
+	all, selected, err := selectForReversal(c.image, m.Name, *req.Reverse, observed)
 	if err != nil {
 		return c, err
 	}
@@ -111,7 +116,7 @@ func (s *Service) reverseAs(
 			Topics:   summary.Topics,
 		}
 	case cycle.StartReturn:
-		return s.startReturn(ctx, who, req, c.topics)
+		return s.startReturn(ctx, who, req, c)
 	case cycle.MirrorAgain:
 		report.Refusals, report.Notes = judgeReturned(m, back, c.topics)
 		summary.Kind = messages.ReversalMirror

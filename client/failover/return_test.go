@@ -54,8 +54,8 @@ func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (
 	switch state {
 	case "down":
 		return r, io.EOF
-	case "late":
-		r.Switchover = messages.SwitchoverPlan{Risks: []string{"new is late"}, Waivers: []string{"late-topics:new"}}
+	case "risky":
+		r.Switchover = messages.SwitchoverPlan{Risks: []string{"no user"}, Waivers: []string{"target-users"}}
 	case "aborted":
 		r.Phase = messages.TargetRemoved
 	case "previous":
@@ -88,8 +88,8 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 		{states: "forbidden", wantErr: "may not move the topics"},
 		{states: "declined", actions: "plan", wantErr: "declined"},
 		{states: "copying", actions: "plan status", wantErr: "keeps copying. The topics are writable on Kagami."},
-		{states: "late", actions: "plan", wantErr: "kagami waive late-topics:new"},
-		{states: "copying ready late", actions: "plan status plan", wantErr: "new is late"},
+		{states: "risky", actions: "plan", wantErr: "kagami waive target-users"},
+		{states: "copying ready risky", actions: "plan status plan", wantErr: "no user"},
 		{states: "copying failed", actions: "plan status", wantErr: "kagami target remove --target a:9092"},
 		{states: "ready ready ready down", actions: "plan read-back plan switchover", wantErr: "writes may be paused"},
 		{states: "ready aborted", actions: "plan read-back", wantErr: "was aborted"},

@@ -181,7 +181,7 @@ func TestEveryOperationAppliesOrRefusesEveryOption(t *testing.T) {
 		}},
 		"on Kagami": {stage.stop, []row{
 			{cycle.ExplainFailback, "reverse", "topics target target-config"},
-			{cycle.StartReturn, "reverse --dry-run --target 127.0.0.1:2", feed + "topics dedicated"},
+			{cycle.StartReturn, "reverse --dry-run --target 127.0.0.1:2", feed + "topics exclude dedicated"},
 		}},
 		"returning": {stage.startReturn, []row{
 			{cycle.AdjustReturn, "reverse --dry-run", feed + "topics dedicated"},

@@ -34,11 +34,12 @@ Before the topics have moved, --dry-run checks whether a reversal would be possi
 	var options messages.ReverseOptions
 	fs := cmd.Flags()
 	request, dryRun := addFeedFlags(cmd)
-	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics)")
+	topics := fs.String("topics", "", "comma-separated topic names or patterns (default: the mirror's topics, and "+
+		"those that its patterns select among the ones created on Kagami since a failover)")
 	file := fs.String("mirror-config", "", "properties `FILE` with the mirror's connection to its new source "+
 		"(default: the one that it had before, or the guest's)")
 	fs.StringSliceVar(&options.Exclude, "exclude", nil,
-		"do not mirror the new source's topics that match these `PATTERNS`")
+		"neither copy back nor mirror the topics that match these `PATTERNS`")
 	fs.BoolVar(&options.NoTarget, "no-target", false,
 		"only mirror, with Kagami as the standby, e.g. while the former source is down")
 	addTargetCommandFlags(cmd, 5*time.Minute,

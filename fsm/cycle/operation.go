@@ -125,11 +125,11 @@ var (
 	}
 	StartReturn = &Operation{
 		Command: Reverse, Does: "starts a return",
-		Options: options(feed, OptionTopics, OptionDedicated),
+		Options: options(feed, OptionTopics, OptionExclude, OptionDedicated),
 	}
 	AdjustReturn = &Operation{
 		Does:    "adjusts a running return",
-		Options: options(feed, OptionTopics, OptionDedicated),
+		Options: options(feed, OptionTopics, OptionDedicated), Repeated: []Option{OptionExclude},
 	}
 	MirrorAgain = &Operation{
 		Command: Reverse, Does: "mirrors returned topics again",

@@ -167,7 +167,7 @@ func (p *returnPass) describeCopy(t topic, tp messages.TopicPartition, isSafe bo
 		c.Failure = errors.New("an earlier build has planned the return, with other rules for configs and ACLs")
 		return c
 	case t.state == TopicBlocked:
-		c.Failure = errors.New("someone else has created the topic on the target")
+		c.Failure = errors.New("the target has another topic of that name")
 		return c
 	case t.stored.TargetID.IsZero(), t.isOurs() && tp.Partition >= t.there.Partitions:
 		c.State = PartitionWaiting

@@ -159,6 +159,18 @@ func TestReturnIsNotReadyWhileTheTargetFallsBehind(t *testing.T) {
 	require.False(t, s.decision.Status.Return.Ready)
 }
 
+func TestTopicThatJoinsAReturnIsCopiedAndReadBack(t *testing.T) {
+	s := readyReturn(t)
+	s.switchOver()
+	joined := messages.TopicPartition{Topic: "the-new-one"}
+	s.addTopic(joined.Topic, 1)
+	s.changeTopic(joined.Topic, func(t *LocalTopic) { t.Mirrored = false })
+	s.append(joined)
+	s.endReturn()
+	require.Equal(t, messages.TargetReleased, s.stored.Named(joined.Topic).Stage)
+	require.True(t, s.hasLocalLog(joined))
+}
+
 func TestReadBackAloneRejectsNothing(t *testing.T) {
 	s := readyReturn(t)
 	require.False(t, s.decision.Status.Return.Verified)

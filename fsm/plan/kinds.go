@@ -31,7 +31,7 @@ const (
 	KindNotReady         Kind = "not-ready"
 	KindSourceLacksTopic Kind = "source-lacks-topic"
 	KindLeftOut          Kind = "left-out"
-	KindUnselectedTopics Kind = "unselected-topics"
+	KindJoiningTopics    Kind = "joining-topics"
 	KindLeftLocked       Kind = "left-locked"
 	KindCopiedAgain      Kind = "copied-again"
 	KindTopicRejected    Kind = "topic-rejected"
@@ -200,9 +200,8 @@ var kindTable = []kindInfo{
 		meaning: "Topics are not copied to the target, or are not mirrored from it afterwards.",
 	},
 	{
-		kind: KindUnselectedTopics, level: Risk,
-		meaning: "Kagami has topics that belong to no mirror, and a return has no `--topics`. Applications " +
-			"may have created them since the failover, and would miss them.",
+		kind: KindJoiningTopics, level: Note,
+		meaning: "Topics that were created on Kagami [join a return](../design/return.md#topics-that-join).",
 	},
 	{
 		kind: KindLeftLocked, level: Risk,

@@ -13,8 +13,8 @@ type Selection struct {
 
 	// The remaining fields apply to a return.
 
-	Explicit   bool     // the operator has given --topics
 	Ineligible []string // why the controller would reject selected topics
+	Joining    []string // the topics that belong to no mirror, and are selected
 	Unselected []string // the topics that belong to no mirror, and are not selected
 	Staying    []string // the mirror's topics that are writable here, and are not selected
 	// Recreated has those of Unselected that the mirror would select on its source, which is the target. Absent has
@@ -42,19 +42,13 @@ func (j *judge) selection() {
 		j.addf(KindNotReady, "%s", reason)
 	}
 
-	unselected := KindUnselectedTopics
-	recreated := KindUnrelated
-	if s.Explicit {
-		unselected = KindLeftOut
-		recreated = KindLeftOut
-	}
-	j.addTopics(recreated, s.Recreated, "these topics were created on this cluster, and applications would find "+
-		"other topics under their names on the target; list all topics to return in --topics, "+
-		"and name these in --replace too if you include them")
+	j.addTopics(KindJoiningTopics, s.Joining, "these topics belong to no mirror, and join the return")
+	j.addTopics(KindLeftOut, s.Recreated, "these topics were created on this cluster, and applications would find "+
+		"other topics under their names on the target; to return them, name them in --topics and --replace")
 	j.addTopics(KindLeftOut, s.Absent, "the target keeps these topics, which this cluster has deleted or never "+
 		"copied; it may have their only copy, so delete them there only if applications must not find them")
-	j.addTopics(unselected, s.Unselected,
-		"these topics belong to no mirror and stay on this cluster unless --topics selects them")
+	j.addTopics(KindLeftOut, s.Unselected,
+		"these topics belong to no mirror, and stay on this cluster unless --topics has their names")
 	j.addTopics(KindLeftOut, s.Staying, "these topics of the mirror stay on this cluster unless --topics selects them")
 	j.addTopics(KindCopiedAgain, s.Resumed, "the records that the aborted return copied to these topics are "+
 		"copied again; do not restore them if the quarantine has some")

@@ -81,38 +81,28 @@ func (f Finding) locksOut() bool {
 	return f.Risk && (f.Kind == KindACLStandbyDenies || f.Kind == KindTargetUsers || f.Kind == KindTargetProducers)
 }
 
-// restartReturn returns s with the steps for a return that lacks topics, or false if the advice is not about one.
-func (a adviser) restartReturn(s Situation, advice cycle.Advice) (Situation, bool) {
-	late, _ := Find(a.Report.Findings, KindLateTopics) // a waived part comes second
-	isCopying := len(advice.From) == 1 && (advice.From[0] == cycle.Returning || advice.From[0] == cycle.ReturnReady)
-	if !late.Risk || !isCopying {
-		return s, false
-	}
-	s = a.atRisk(s, &late)
-	s.Next = a.step(cycle.Always, "End the return, so that the next one includes "+late.subject(),
-		string(cycle.Remove), "--target", a.returnAddress())
-	return s, true
-}
-
-// createdHere returns the sorted topics of no mirror that belong into the next return.
-func (r *Report) createdHere() (topics []string) {
-	for _, f := range r.Findings {
-		if f.Kind == KindLocalNamesake || (f.Kind == KindLateTopics && !f.Waived) {
-			topics = append(topics, f.Topics...)
-		}
-	}
-	slices.Sort(topics)
-	return slices.Compact(topics)
-}
-
-// returnCreated returns the step for such topics if the mirror has none of its own to return, or nil.
+// returnCreated returns the step for topics that were deleted and created again here, if the mirror has none of its own
+// to return, or nil.
 func (a adviser) returnCreated() *Step {
-	topics := a.Report.createdHere()
-	if len(topics) == 0 || a.Report.Source != SourceKafka {
+	created, found := Find(a.Report.Findings, KindLocalNamesake)
+	if !found || a.Report.Source != SourceKafka {
 		return nil
 	}
 	return a.step(cycle.ClientsMoved, "If the applications use the topics that were created here, return them",
-		string(cycle.Reverse), nameTopics(topics)...)
+		string(cycle.Reverse), nameTopics(created.Topics)...)
+}
+
+// selectReturning returns the arguments of a reversal that starts a return of topics, given those of another command.
+// It avoids --topics, which would leave out the topics that are created later.
+func (a adviser) selectReturning(topics, args []string) []string {
+	moved := a.Report.Cycle.Where(func(p cycle.Position) bool { return !p.IsFollowing() && !p.Has(cycle.Retired) })
+	switch {
+	case slices.Equal(topics, moved):
+		return a.selected()
+	case len(a.Report.Joining) > 0:
+		return nameTopics(slices.Concat(topics, a.Report.Joining))
+	}
+	return args
 }
 
 func runsOnSource(c cycle.Command) bool { return c == cycle.FailBack || c == cycle.SwitchBack }
@@ -317,8 +307,8 @@ func (a adviser) commandLine(advice cycle.Advice, c cycle.Command, topics []stri
 	case cycle.Reclaim:
 		return here("failover", append(optional, "--to", "kagami", "--accept-data-loss")...)
 	case cycle.Reverse, cycle.NoTarget:
-		if created := a.Report.createdHere(); state == cycle.OnKagami && len(created) > 0 {
-			optional = nameTopics(slices.Concat(topics, created))
+		if state == cycle.OnKagami {
+			optional = a.selectReturning(topics, optional)
 		}
 		if a.needsLogin(c, topics) {
 			optional = append(optional, "--target-config", "FILE")

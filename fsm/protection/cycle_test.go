@@ -24,7 +24,7 @@ func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
 		"all retired":  {retired, retired, "", false},
 		"source down":  {at(cycle.Fed, cycle.SourceDown), retired, "failover --to c:1", true},
 		"deleted":      {at(cycle.Fed, cycle.Deleted), fed, "failover --topics x --latest --to kagami", true},
-		"taken":        {at(cycle.OnKagami, 0), fed, "reverse --topics x", true},
+		"taken":        {at(cycle.OnKagami, 0), fed, "reverse", true},
 		"ready":        {at(cycle.ReturnReady, 0), fed, "switchover --topics x --to a:1", false},
 		"returned":     {at(cycle.Returned, 0), retired, "reverse", false},
 		"partial move": {at(cycle.OnTarget, 0), fed, "switchover --topics y --to c:1", false},
@@ -68,7 +68,7 @@ func TestFixOfAStoppedTopicComesFromTheCycle(t *testing.T) {
 	}
 	report.AddFixes("a:1")
 	fix := Connection{Bootstrap: "b:1"}.Complete(report.Findings[0].Fix, "m")
-	require.Contains(t, fix, "kagami reverse -b b:1 --mirror m --topics x\n")
+	require.Contains(t, fix, "kagami reverse -b b:1 --mirror m\n")
 }
 
 // advise returns the situation of a report as one line. Each topic has one partition.
@@ -149,7 +149,7 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		},
 		"other risk after a failover": {
 			Report{Cycle: beside(cycle.OnKagami, 0), Findings: other},
-			`\| check \| reverse --topics x$`,
+			`\| check \| reverse$`,
 		},
 		"other risk during a return": {
 			Report{Cycle: beside(cycle.ReturnReady, 0), Findings: other},
@@ -157,22 +157,16 @@ func TestAdviceHasAWayOnAfterEachMishap(t *testing.T) {
 		},
 		"other risk after an aborted return": {
 			Report{Cycle: beside(cycle.OnKagami, cycle.LeftLocked), Findings: other},
-			`\| check \| reverse --topics x$`,
+			`\| check \| reverse$`,
 		},
-		"topic created during a return": {
-			Report{Cycle: only(cycle.ReturnReady, 0), Findings: risk(KindLateTopics, "z")},
-			`\| target remove --target a:1 \| waive late-topics`,
+		"topic created since the failover": {
+			Report{Cycle: only(cycle.OnKagami, 0), Joining: []string{"z"}},
+			`\| reverse \|`,
 		},
-		"topic created before a return has caught up": {
-			Report{Cycle: beside(cycle.Returning, 0), Findings: risk(KindLateTopics, "z")},
-			`\| target remove --target a:1 \| waive late-topics`,
-		},
-		"topic created during an aborted return": {
-			Report{Cycle: only(cycle.OnKagami, cycle.LeftLocked), Findings: note(KindLateTopics)},
-			`\| reverse --topics 'x,z' \|`,
-		},
-		"topic recreated here": {
-			Report{Cycle: only(cycle.OnKagami, 0), Findings: note(KindLocalNamesake)},
+		"topic created while others are on the target": {
+			Report{Joining: []string{"z"}, Cycle: cycle.Positions{
+				"x": {State: cycle.OnKagami}, "y": {State: cycle.OnTarget, Facts: cycle.SomeBehind},
+			}},
 			`\| reverse --topics 'x,z' \|`,
 		},
 		"the only topic that had failed over is recreated here": {

@@ -46,7 +46,6 @@ const (
 	KindLeftOut                Kind = "left-out"
 	KindLiveGroup              Kind = "live-group"
 	KindLocalNamesake          Kind = "local-namesake"
-	KindLateTopics             Kind = "late-topics"
 	KindLoginFails             Kind = "login-fails"
 	KindMirrorsFile            Kind = "mirrors-file"
 	KindMissingPartitions      Kind = "missing-partitions"

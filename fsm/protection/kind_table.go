@@ -141,13 +141,6 @@ var kindTable = []kindInfo{
 			"again](../how-to/return.md#topics-that-were-deleted-meanwhile).",
 	},
 	{
-		kind: KindLateTopics, check: CheckTopics, severity: riskOrNote, waivable: true,
-		meaning: "Topics were [created on this cluster during a " +
-			"return](../how-to/return.md#topics-that-were-created-meanwhile), " +
-			"which does not copy them. This risk blocks the return's switchover. It is a note after an abort, " +
-			"and after a failover has taken such topics back.",
-	},
-	{
 		kind: KindTargetUnlocked, check: CheckTopics, severity: note, traits: ofTarget,
 		meaning: "Topics were taken back from a lost target, and are not locked there. If that cluster returns, " +
 			"it accepts writes too. The failover's report repeats this note.",

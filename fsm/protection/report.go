@@ -143,6 +143,8 @@ type Report struct {
 	Return *Return `json:",omitempty"`
 	// Cycle says where the writes of each topic belong.
 	Cycle cycle.Positions `json:",omitempty"`
+	// Joining has the sorted topics of no mirror that the next return includes.
+	Joining []string `json:",omitempty"`
 	// Unwritten has the sorted topics whose move can be undone. They are known to have taken no writes since, and the
 	// source still serves them. Clients learn that from Cycle.
 	Unwritten []string `json:"-"`
@@ -211,6 +213,7 @@ func (r *Report) Select(match func(topic string) bool) *Report {
 	out.Return = r.Return.selected(match)
 	out.Cycle = maps.Clone(r.Cycle)
 	maps.DeleteFunc(out.Cycle, func(topic string, _ cycle.Position) bool { return !match(topic) })
+	out.Joining = slices.DeleteFunc(slices.Clone(r.Joining), func(topic string) bool { return !match(topic) })
 	out.Points = slices.DeleteFunc(slices.Clone(r.Points), func(p Point) bool {
 		return !slices.ContainsFunc(p.Topics, match)
 	})

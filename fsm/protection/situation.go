@@ -82,9 +82,6 @@ func (v View) Situation(conn Connection) Situation {
 	}
 	advice, topics := cycle.Advise(v.Report.Cycle)
 	s, comesFirst := a.ofHealth(topics)
-	if restart, isDue := a.restartReturn(s, advice); isDue {
-		return restart
-	}
 	if len(topics) == 0 && s.Otherwise == nil {
 		s.Otherwise = a.returnCreated()
 	}

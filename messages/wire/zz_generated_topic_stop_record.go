@@ -42,6 +42,8 @@ type TopicStopRecord struct {
 	OldSource string `json:"oldSource"`
 	// The topic has moved to another cluster since, and was taken back without the records that it got there. Tag 9.
 	Reclaimed bool `json:"reclaimed"`
+	// The offset of the metadata log on which the stop was decided; 0 if unknown. Tag 10.
+	MetadataOffset int64 `json:"metadataOffset"`
 
 	// UnknownTags preserves tagged fields that are not in the schema.
 	UnknownTags kmsg.Tags `json:"-"`
@@ -63,6 +65,7 @@ func (m *TopicStopRecord) Default() {
 	m.AcceptsLoss = false
 	m.OldSource = ""
 	m.Reclaimed = false
+	m.MetadataOffset = 0
 	m.UnknownTags = kmsg.Tags{}
 }
 
@@ -127,6 +130,10 @@ func (m *TopicStopRecord) append(dst []byte, _ int16) []byte {
 		t.buf = kbin.AppendBool(t.buf, m.Reclaimed)
 		t.end(9)
 	}
+	if m.MetadataOffset != 0 {
+		t.buf = kbin.AppendInt64(t.buf, m.MetadataOffset)
+		t.end(10)
+	}
 	dst = t.append(dst, &m.UnknownTags)
 
 	return dst
@@ -170,6 +177,9 @@ func (m *TopicStopRecord) read(r *reader, _ int16) {
 			it.done(r)
 		case 9:
 			m.Reclaimed = t.bool()
+			it.done(r)
+		case 10:
+			m.MetadataOffset = t.int64()
 			it.done(r)
 		default:
 			it.keep(r, &m.UnknownTags)

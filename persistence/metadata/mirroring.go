@@ -160,6 +160,7 @@ func TopicStopRecord(topic messages.TopicID, s messages.TopicStop) *wire.TopicSt
 		TopicID: topic, AtMs: s.At, Retired: s.Retired, Consistent: s.Consistent, OffsetJump: s.OffsetJump,
 		Failover: s.Failover, Switchover: s.Switchover, Lossless: s.Lossless, Partitions: s.Partitions,
 		RewindToMs: s.RewindTo, Kept: s.Kept, AcceptsLoss: s.AcceptsLoss, Reclaimed: s.Reclaimed,
+		MetadataOffset: s.MetadataOffset,
 	}
 	if s.OldSource != nil {
 		r.OldSource = *encodeJSON(s.OldSource)
@@ -189,6 +190,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 		At: r.AtMs, Retired: r.Retired, Consistent: r.Consistent, OffsetJump: r.OffsetJump,
 		Failover: r.Failover, Switchover: r.Switchover, Lossless: r.Lossless, Partitions: r.Partitions,
 		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss, Reclaimed: r.Reclaimed,
+		MetadataOffset: r.MetadataOffset,
 	}
 	if r.OldSource == "" {
 		return nil

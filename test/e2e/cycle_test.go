@@ -18,8 +18,9 @@ import (
 	"kagami/test/testkit"
 )
 
-// takeNextStep waits until the status advises a command under a condition, and runs it as printed.
-func (w *fedTarget) takeNextStep(command string, when cycle.Condition) {
+// takeNextStep waits until the status advises a command under a condition, and runs it as printed, with
+// further arguments.
+func (w *fedTarget) takeNextStep(command string, when cycle.Condition, args ...string) {
 	w.t.Helper()
 	var line string
 	testkit.Await(w.t, "the advice "+command, func() error {
@@ -36,7 +37,8 @@ func (w *fedTarget) takeNextStep(command string, when cycle.Condition) {
 		return nil
 	})
 	w.t.Log(line)
-	res, err := Run(w.ctx, "kagami", append(strings.Fields(strings.ReplaceAll(line, "'", ""))[1:], "--yes")...)
+	printed := strings.Fields(strings.ReplaceAll(line, "'", ""))[1:]
+	res, err := Run(w.ctx, "kagami", append(append(printed, "--yes"), args...)...)
 	require.NoError(w.t, err)
 	require.Zero(w.t, res.Code, res.Stdout+res.Stderr)
 }

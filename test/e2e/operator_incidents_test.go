@@ -44,7 +44,7 @@ var incidents = []incident{
 	{name: "a topic is recreated", cause: (*operator).recreateOnSource, canStrike: restProtected},
 	{name: "a partial move", cause: (*operator).moveOneTopic, canStrike: restProtected},
 	{name: "a switchover with restarts", cause: (*operator).switchOverWithRestarts, canStrike: allProtected},
-	{name: "a late topic", cause: (*operator).createDuringReturn, canStrike: (*operator).isHome},
+	{name: "a topic during a return", cause: (*operator).createDuringReturn, canStrike: (*operator).isHome},
 	{name: "a new topic on B", cause: (*operator).recreateOnKagami, canStrike: (*operator).isHome, only: kagamiStandby},
 	{name: "an aborted return", cause: (*operator).startAfterAbort, canStrike: (*operator).isHome, only: kagamiStandby},
 }
@@ -206,7 +206,7 @@ func (o *operator) recreateOnKagami() {
 	s.mark(time.Time{}, func(r *serviceRecord) { r.destroyed = r.destroyed || quarantined[r.record] })
 	o.recreate(s, cycle.Intended)
 	refusals := o.run(o.command("reverse"), commandLimit).Refusals
-	namesTheWay := func(r string) bool { return strings.Contains(r, s.topic) && strings.Contains(r, "--topics") }
+	namesTheWay := func(r string) bool { return strings.Contains(r, s.topic) && strings.Contains(r, "--replace") }
 	require.True(o.t, slices.ContainsFunc(refusals, namesTheWay), "a reversal must not leave the new topic behind")
 }
 
@@ -220,13 +220,10 @@ func (o *operator) createDuringReturn() {
 		o.move("failover", "--topics", s.topic, "--to", "kagami")
 	}
 	o.awaitReadyReturn()
-	switchover := commandLine(o.awaitOffer(cycle.ClientsPaused).Command)
 	late := o.addService(o.kagami, "late-"+s.topic)
-	o.watchUntil("a risk that names the new topic", func() bool {
-		risk, _ := protection.Find(o.status.Findings, protection.KindLateTopics)
-		return risk.Names(late.topic)
+	o.watchUntil("a return that has the new topic", func() bool {
+		return o.status.Return.Runs() && slices.Contains(o.status.Return.Topics, late.topic)
 	})
-	require.Positive(o.t, o.run(switchover, commandLimit).code, "the switchover has left a topic behind")
 }
 
 func (o *operator) awaitReadyReturn() {

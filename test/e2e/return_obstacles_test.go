@@ -56,7 +56,7 @@ func TestReturnReportsItsObstaclesBeforeTheSwitchover(t *testing.T) {
 	require.NoError(t, Produce(w.ctx, w.bootstrap(), "k-orders", Records{Count: 10, From: 100}))
 
 	w.checkDeletedTopics()
-	w.checkLateTopic()
+	w.checkNewTopic()
 	w.checkDenial()
 	w.checkMissingUser()
 	w.checkChangedPassword()
@@ -145,20 +145,18 @@ func (w obstacleTest) checkDeletedTopics() {
 	require.NoError(w.t, Produce(w.ctx, w.bootstrap(), "k-recreated", Records{Count: 3, Seed: 1}))
 	w.awaitOutput(`"local-namesake"`, 1, "status", "--json")
 	plan := w.runJSON(1, "m", "reverse --yes --lock-out-writers", w.settings, acceptAnyRisk)
-	w.requireRefusals(plan, "--replace.*: k-recreated$")
+	w.requireRefusals(plan, "--replace k-recreated")
 	require.Regexp(w.t, "(?m)delete them there.*: k-deleted$", strings.Join(plan.Notes, "\n"))
 	w.kagami(0, "reverse", "--yes", "--lock-out-writers", w.settings, acceptAnyRisk,
-		"--topics=k-.*", "--replace=k-recreated")
+		"--replace=k-recreated")
 	w.awaitReturn("m", func(r messages.TargetReport) bool { return r.Ready })
 	w.awaitRetention(messages.RetentionHold()["retention.ms"])
 }
 
-func (w obstacleTest) checkLateTopic() {
-	const risk = "created here after the return began"
+func (w obstacleTest) checkNewTopic() {
 	w.createLocalTopic("k-late", 1, -1)
 	require.NoError(w.t, Produce(w.ctx, w.bootstrap(), "k-late", Records{Count: 4}))
-	require.Contains(w.t, w.requireRefused(risk), "late-topics:k-late")
-	w.requireRisk(risk)
+	w.awaitReturn("m", func(r messages.TargetReport) bool { return len(r.Topics) == 3 })
 
 	// The guest keeps its port for a while, and another node plans the next return.
 	other := int(w.returnStatus("m").Node)%len(w.nodes.IDs()) + 1
@@ -173,7 +171,7 @@ func (w obstacleTest) checkLateTopic() {
 	var plan messages.TargetReport
 	require.NoError(w.t, json.Unmarshal(resp.Report, &plan))
 	w.requireRefusals(plan)
-	w.startReturn("m", acceptAnyRisk, "--topics=k-.*")
+	w.startReturn("m", acceptAnyRisk)
 }
 
 // checkDenial fences the target, and then runs the command that the refusal prints.
