@@ -179,13 +179,16 @@ type PartitionHolding struct {
 	Holding
 }
 
-// MirrorReturned makes a mirror copy topics from its source again, after its return has moved them there.
+// MirrorReturned makes a mirror copy topics from the cluster to which its return has moved them. Source contains
+// secrets and must not be logged.
 type MirrorReturned struct {
 	Mirror     string
 	ReturnID   string // see [Target].ID; the return must have ended
 	Principal  string
 	Topics     []string
 	LastEpochs map[string]Epochs // see [StartMirrorTopics]
+	// Source has the mirror's connection settings for that cluster. It is required unless that is the source already.
+	Source map[string]string `json:",omitempty"`
 }
 
 func (MirrorReturned) command() {}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
 	"kagami/messages"
 )
@@ -100,6 +101,7 @@ func TestReturnedTopicIsMirroredOnlyOnRequest(t *testing.T) {
 	f := failedOver(t)
 	f.mustRun(f.startOfReturn("a"))
 	again := messages.MirrorReturned{Mirror: "m", ReturnID: "back", Topics: []string{"a"}}
+	again.Source = map[string]string{"bootstrap.servers": "a:1"}
 	f.advanceReturn("fence RELEASING")
 	require.ErrorIs(t, f.run(again).Err, messages.ErrInvalidRequest)
 	f.advanceReturn("FINISHED")
@@ -220,4 +222,24 @@ func TestSwitchoverOfAReturnLeavesNoNewTopicBehindUnnoticed(t *testing.T) {
 	f.mustRun(creationOf("other"))
 	f.advanceReturn("REMOVING")
 	f.mustRun(creationOf("newer"))
+}
+
+func TestMirrorFollowsTheNewClusterOfAReturnOnceNothingDependsOnItsSource(t *testing.T) {
+	f := failedOver(t)
+	f.mustRun(f.startOfReturn("a"))
+	f.advanceReturn("fence RELEASING FINISHED")
+	require.Equal(t, cycle.Relocated, locate.Mirror(f.img, "m", nil)["a"].State)
+	follow := messages.MirrorReturned{
+		Mirror: "m", ReturnID: "back", Topics: []string{"a"}, Source: map[string]string{"bootstrap.servers": "n:1"},
+	}
+	f.mustRun(messages.StartMirrorTopics{Mirror: "m", Topics: mirrorTopics(1, "c")})
+	require.ErrorContains(t, f.run(follow).Err, "topic c is still mirrored")
+
+	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"c"}})
+	f.mustRun(follow)
+	require.Equal(t, "n:1", f.img.Mirror("m").Configs["bootstrap.servers"])
+	require.Equal(t, "A", f.img.Mirror("m").Configs["mirror.source.cluster.id"])
+	position := locate.Mirror(f.img, "m", nil)["a"]
+	require.Equal(t, cycle.Mirrored, position.State)
+	require.False(t, position.Has(cycle.Reversed), "the former source is not to become a target")
 }

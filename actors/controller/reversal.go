@@ -30,7 +30,7 @@ func (p *reversalPlanner) reverseMirror(c messages.ReverseMirror) error {
 	if former == nil || former.ID != c.TargetID {
 		return fmt.Errorf("%w: the target of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	}
-	p.leaveSource(m)
+	p.leaveSource(m, cmp.Or(m.State.FirstSource, m.Configs[config.MirrorSourceClusterID]))
 	if err := cmp.Or(CheckNoGuest(p.img, c.Mirror), p.replaceSource(m, c.Source, former.ClusterID)); err != nil {
 		return err
 	}
@@ -76,11 +76,11 @@ func (p *reversalPlanner) reverseMirror(c messages.ReverseMirror) error {
 	return p.storePatterns(m, patterns.Retire(exclude))
 }
 
-// leaveSource remembers the first source, and forgets what was observed on the present one. It must precede the records
-// that replace the source, because those change the mirror's state too.
-func (p *reversalPlanner) leaveSource(m *metadata.Mirror) {
+// leaveSource stores the ID of the first source, and forgets what was observed on the present one. It must precede the
+// records that replace the source, because those change the mirror's state too.
+func (p *reversalPlanner) leaveSource(m *metadata.Mirror, first string) {
 	state := m.State
-	state.FirstSource = cmp.Or(state.FirstSource, m.Configs[config.MirrorSourceClusterID])
+	state.FirstSource = first
 	state.Outage = messages.SourceOutage{}
 	state.Risks = nil
 	p.addRecords(metadata.MirrorStateRecord(m.Name, state))
@@ -149,6 +149,11 @@ func (p *reversalPlanner) mirrorReturned(c messages.MirrorReturned) error {
 	if returned == nil || returned.ID != c.ReturnID {
 		return fmt.Errorf("%w: the return of mirror %s has changed meanwhile", messages.ErrInvalidRequest, c.Mirror)
 	}
+	if !returned.IsSource(m) {
+		if err := p.followReturn(m, returned, c.Source); err != nil {
+			return err
+		}
+	}
 	desired := desiredStates{out: p.draft, mirror: c.Mirror}
 	for _, name := range c.Topics {
 		t := p.img.Topic(name)
@@ -166,4 +171,19 @@ func (p *reversalPlanner) mirrorReturned(c messages.MirrorReturned) error {
 	}
 	forgetMoved(p.draft, c.Mirror, c.Topics)
 	return p.storePatterns(m, m.Patterns().Restart(c.Topics))
+}
+
+// followReturn makes the target of a return the mirror's source. The former source is given up, so no advice leads back
+// to it.
+func (p *reversalPlanner) followReturn(m *metadata.Mirror, t *metadata.Target, settings map[string]string) error {
+	topics := p.img.TopicsOfMirror(m.Name)
+	if i := slices.IndexFunc(topics, (*metadata.Topic).IsMirrored); i >= 0 {
+		return fmt.Errorf("%w: a mirror has one source, and topic %s is still mirrored from the present one; "+
+			"first move it with kagami switchover or kagami failover", messages.ErrInvalidRequest, topics[i].Name)
+	}
+	if settings[config.BootstrapServers] == "" {
+		return fmt.Errorf("%w: the source of mirror %s has changed meanwhile", messages.ErrInvalidRequest, m.Name)
+	}
+	p.leaveSource(m, m.State.FirstSource)
+	return p.replaceSource(m, settings, t.ClusterID)
 }

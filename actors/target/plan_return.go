@@ -186,10 +186,10 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 	toSource := p.plannedReturn().IsSource(m)
 	isExcluded := excludedBy(m)
 	for _, t := range topics {
-		if toSource && !isExcluded(t) {
-			found.MirrorsBack = true
-		} else {
+		if isExcluded(t) {
 			found.Unmirrored = append(found.Unmirrored, t.Name)
+		} else {
+			found.MirrorsBack = toSource
 		}
 	}
 

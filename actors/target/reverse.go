@@ -12,6 +12,7 @@ import (
 	"kagami/actors/controller"
 	"kagami/actors/guest"
 	"kagami/cluster/bus"
+	"kagami/fetch/kraft"
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
 	"kagami/fsm/protection"
@@ -117,13 +118,21 @@ func (s *Service) reverseAs(
 		}
 	case cycle.StartReturn:
 		return s.startReturn(ctx, who, req, c)
-	case cycle.MirrorAgain:
-		report.Refusals, report.Notes = judgeReturned(m, back, c.topics)
+	case cycle.MirrorAgain, cycle.FollowNewCluster:
 		summary.Kind = messages.ReversalMirror
 		summary.Source = back.Address
+		report.Refusals, report.Notes = judgeReturned(m, back, c.topics)
+		var source map[string]string
+		if c.operation == cycle.FollowNewCluster {
+			if source, err = s.connectionToReturn(ctx, back, req.Reverse.SourceConfig); err != nil {
+				return report, err
+			}
+			report.Notes = append(report.Notes, fmt.Sprintf("%s replaces %s as the mirror's source",
+				source[config.BootstrapServers], m.Configs[config.BootstrapServers]))
+		}
 		summary.Done = mayProceed(req, report.Verdict)
 		if summary.Done {
-			err = s.mirrorReturned(ctx, who, back, c.topics)
+			err = s.mirrorReturned(ctx, who, back, c.topics, source)
 		}
 	case cycle.AdjustReturn:
 		if !back.Feeds() {
@@ -176,15 +185,58 @@ func judgeReturned(m *metadata.Mirror, t *metadata.Target, topics []*metadata.To
 				"with --topics", local.Name, config.MirrorTopicsExclude))
 		}
 	}
-	if expected := m.Configs[config.MirrorSourceClusterID]; expected != "" && expected != t.ClusterID {
+	if expected := m.Configs[config.MirrorSourceClusterID]; t.IsSource(m) && expected != "" && expected != t.ClusterID {
 		notes = append(notes, "the source is not the cluster that the mirror was created for, "+
 			"so mirroring from it will be held. "+messages.AcceptSourceAdvice(m.Name, t.ClusterID))
 	}
 	return refusals, notes
 }
 
+// connectionToReturn returns the mirror's settings for the target of the return t: the given ones, or else those of the
+// return. It fails unless they lead to that cluster.
+func (s *Service) connectionToReturn(
+	ctx context.Context, t *metadata.Target, given map[string]string,
+) (_ map[string]string, err error) {
+	const advice = "repair that, or give the mirror's settings for it with --mirror-config"
+	if len(given) == 0 {
+		var settings kraft.Settings
+		if given, err = s.node.StoredSettings(t.Mirror, true); err == nil {
+			settings, err = s.node.OpenSettings(t.Mirror, given)
+		}
+		given = settings.Brokers
+	}
+	connection := connectionOf(given)
+	connection[config.BootstrapServers] = cmp.Or(connection[config.BootstrapServers], t.Address)
+
+	var id string
+	if err == nil {
+		id, err = s.readClusterID(ctx, connection)
+	}
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("%w: the new source %s cannot be read; %s: %s",
+			messages.ErrInvalidRequest, connection[config.BootstrapServers], advice, kraft.Explain(err))
+	case id != t.ClusterID:
+		return nil, fmt.Errorf("%w: %s has the cluster ID %s, and the topics have moved to %s; %s",
+			messages.ErrInvalidRequest, connection[config.BootstrapServers], id, t.ClusterID, advice)
+	}
+	return connection, nil
+}
+
+func (s *Service) readClusterID(ctx context.Context, connection map[string]string) (string, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, guest.CallTimeout, messages.ErrTimedOut)
+	defer cancel()
+	cluster, err := kraft.NewCluster(ctx, connection, s.node.Log)
+	if err != nil {
+		return "", err
+	}
+	defer cluster.Close()
+	described, err := cluster.Topics(ctx, nil)
+	return described.ID, err
+}
+
 func (s *Service) mirrorReturned(
-	ctx context.Context, who messages.Requester, t *metadata.Target, topics []*metadata.Topic,
+	ctx context.Context, who messages.Requester, t *metadata.Target, topics []*metadata.Topic, source map[string]string,
 ) error {
 	epochs, err := s.config.Mirrors.lastEpochsOf(ctx, topics)
 	if err != nil {
@@ -196,5 +248,6 @@ func (s *Service) mirrorReturned(
 		Principal:  who.Principal,
 		Topics:     guest.Names(topics),
 		LastEpochs: epochs,
+		Source:     source,
 	}).Err
 }

@@ -20,7 +20,8 @@ func (o Options) reclaims() bool { return o.ToKagami && o.AcceptDataLoss && o.At
 // findReclaimable returns the sorted topics of the operation that a stop or a return has left to another cluster.
 func (op *operation) findReclaimable(ctx context.Context) []string {
 	// Neither list is enough alone: the first needs the mirror's coordinator, and the second DESCRIBE_CONFIGS.
-	moved := op.selected.Cycle.In(cycle.Releasing, cycle.Stranded, cycle.OnTarget, cycle.Returned, cycle.Elsewhere)
+	moved := op.selected.Cycle.In(
+		cycle.Releasing, cycle.Stranded, cycle.OnTarget, cycle.Returned, cycle.Relocated, cycle.Elsewhere)
 	moved = slices.AppendSeq(moved, maps.Keys(op.findMoves(ctx, topicNames(op.selected))))
 	slices.Sort(moved)
 	return slices.DeleteFunc(slices.Compact(moved), op.skipsRetired)
@@ -49,7 +50,7 @@ func (op *operation) skipsRetired(topic string) bool {
 // they were created on this cluster. The status has no partitions for them.
 func (op *operation) createdAndReturned() []string {
 	members := topicNames(op.selected)
-	return slices.DeleteFunc(op.selected.Cycle.In(cycle.Returned, cycle.Elsewhere), func(topic string) bool {
+	return slices.DeleteFunc(op.selected.Cycle.Where(cycle.Position.HasReturned), func(topic string) bool {
 		_, isMember := slices.BinarySearch(members, topic)
 		return isMember || op.leftAlone[topic]
 	})
@@ -78,7 +79,7 @@ func (op *operation) findReadOnly(ctx context.Context) map[string]string {
 		return found
 	}
 	for _, topic := range op.createdAndReturned() {
-		if p := op.selected.Cycle[topic]; p.State == cycle.Returned && !p.Has(cycle.Retired) {
+		if !op.selected.Cycle[topic].Has(cycle.Retired) {
 			found[topic] = describeMove(op.selected.Return.ClusterID)
 		}
 	}

@@ -113,6 +113,14 @@ func (s stage) finishReturn() {
 	s.release()
 }
 
+func (s stage) relocate() {
+	s.stop()
+	cmd := s.target("1", "another")
+	cmd.Target.Return = &messages.Return{}
+	s.submit(cmd)
+	s.release()
+}
+
 func (s stage) moveToTarget() {
 	s.addTarget()
 	s.stop()
@@ -188,6 +196,9 @@ func TestEveryOperationAppliesOrRefusesEveryOption(t *testing.T) {
 			{cycle.FinishReturn, "switchover --dry-run", "topics to quiet-period"},
 		}},
 		"returned": {stage.finishReturn, []row{{cycle.MirrorAgain, "reverse --dry-run", "topics no-target"}}},
+		"relocated": {stage.relocate, []row{
+			{cycle.FollowNewCluster, "reverse --dry-run", "topics no-target mirror-config"},
+		}},
 		"fed": {stage.addTarget, []row{
 			{cycle.AdjustTarget, "target add --dry-run", feed + "dedicated"},
 			{cycle.AdjustTarget, "reverse", feed + "topics dedicated"},

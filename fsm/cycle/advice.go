@@ -80,6 +80,8 @@ func (a *Advice) Topics(s Step, ps Positions, advised []string) []string {
 		return nil
 	case slices.Contains(reversals, s.Command) && ps[advised[0]].hasMoved(): // an exchange of the source takes them all
 		return ps.Where(func(p Position) bool { return p.hasMoved() && !p.Has(Retired) })
+	case a.If.Has(SomeFollowing) && s == moveRest:
+		return ps.In(Mirrored, Fed, Adopting)
 	case a.If.Has(SomeMoved) && s == a.Otherwise: // instead of moving the rest, deal with those that have moved
 		return ps.Where(func(p Position) bool {
 			isNoRisk := s.Command == Retire && p.Has(Planned)
@@ -141,6 +143,9 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 		from(Fed).with(Conflict), Due,
 		Step{Replace, Intended, "Unless applications use the target's topic of that name, replace it"}, none,
 	},
+
+	{from(Relocated).with(SomeFollowing), Due, moveRest, retire},
+	{from(Relocated), Due, Step{Reverse, Always, "Make that cluster the mirror's source"}, retire},
 
 	{from(OnTarget).with(TargetDown | SourceInUse), Due, restart, reclaim},
 	{from(OnTarget).with(TargetDown), Due, reclaim, none},

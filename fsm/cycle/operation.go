@@ -135,6 +135,10 @@ var (
 		Command: Reverse, Does: "mirrors returned topics again",
 		Options: []Option{OptionTopics}, Repeated: []Option{OptionNoTarget},
 	}
+	FollowNewCluster = &Operation{
+		Command: Reverse, Does: "makes the cluster of a finished return the source",
+		Options: []Option{OptionTopics, OptionMirrorConfig}, Repeated: []Option{OptionNoTarget},
+	}
 	ExplainFailback = &Operation{
 		Does: "prints the steps of a failback to Kagami", Options: options(connection, OptionTopics),
 	}
@@ -165,7 +169,8 @@ var (
 func Operations() []*Operation {
 	return []*Operation{
 		FailOver, RewindTopics, UndoMove, SwitchOver, FinishReturn,
-		Swap, SwapWithoutTarget, FeedFormerSource, StartReturn, AdjustReturn, MirrorAgain, ExplainFailback,
-		KeepFollowing, NewTarget, AdjustTarget, ReplaceTopics, RemoveTarget, ShowTarget, RetireTopics,
+		Swap, SwapWithoutTarget, FeedFormerSource, StartReturn, AdjustReturn, MirrorAgain, FollowNewCluster,
+		ExplainFailback, KeepFollowing,
+		NewTarget, AdjustTarget, ReplaceTopics, RemoveTarget, ShowTarget, RetireTopics,
 	}
 }

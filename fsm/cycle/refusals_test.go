@@ -30,6 +30,7 @@ var refusals = []struct {
 	{on{Start, Undo}, states{OnKagami}, LeftLocked, "left the source locked"},
 	{on{Start}, states{OnTarget, Promoted, Stranded, Split}, 0, "writing has moved to the target"},
 	{on{Start}, states{Returned}, 0, "the return has finished"},
+	{on{Start}, states{Relocated}, 0, "follow that cluster with kagami reverse"},
 	{on{Start}, states{Elsewhere}, 0, "writing has moved to another cluster"},
 
 	{on{Undo}, states{OnTarget, Promoted, Split}, Unlocked, "a promotion cannot be undone"},
@@ -42,10 +43,11 @@ var refusals = []struct {
 	{on{Failover, Switchover, Rewind}, states{Unadopted}, 0, "the removed target has the usable copy"},
 	{on{Rewind}, states{Fed, Adopting, Promoted}, 0, "has the later records already"},
 	{on{ToKagami}, states{Releasing, Stranded}, 0, "may already have unlocked the target"},
-	{on{ToKagami}, states{OnTarget, Promoted, Returned, Elsewhere}, 0, "the target accepts writes"},
+	{on{ToKagami}, states{OnTarget, Promoted, Returned, Relocated, Elsewhere}, 0, "the target accepts writes"},
 
 	{on{Reverse, NoTarget}, states{Stranded}, 0, "unlock it with kagami target promote"},
 	{on{Reverse, NoTarget}, states{OnTarget, Promoted}, SomeBehind, "a mirror has one source"},
+	{on{Reverse, NoTarget}, states{Relocated}, SomeFollowing, "still mirrored from the present one"},
 	{on{Reverse, NoTarget}, states{OnKagami, Split}, KagamiSource, "the source is Kagami"},
 	{on{Reverse, NoTarget}, states{OnKagami, Split}, SomeReturning, "a return of other topics"},
 

@@ -22,7 +22,8 @@ func ChooseReversal(all, selected Positions, o messages.ReverseOptions) (*Operat
 	isSelected := func(name string) bool { return selected[name].State != "" }
 	isLeftOut := func(name string) bool { return !isSelected(name) && !all[name].Has(Retired) }
 	onKagami := selected.In(OnKagami, Split, FailingBack)
-	returned := selected.In(Returned)
+	returned := selected.Where(Position.HasReturned)
+	allReturned := all.Where(Position.HasReturned)
 	onTarget := selected.Where(func(p Position) bool { return p.hasMoved() && !p.Has(Retired) })
 	allOnTarget := all.Where(Position.hasMoved)
 	mirrored := selected.In(following...)
@@ -38,11 +39,13 @@ func ChooseReversal(all, selected Positions, o messages.ReverseOptions) (*Operat
 		return refuse(ambiguous, slices.Concat(returned, onKagami), onTarget)
 	case row.Refuses() && !row.If.Has(KagamiSource): // ExplainFailback refuses with the commands to use instead
 		return nil, nil, row.Err(refused...)
+	case len(selected.In(Relocated)) > 0:
+		return FollowNewCluster, returned, nil
 	case len(returned) > 0:
 		return MirrorAgain, returned, nil
-	case len(onKagami) > 0 && slices.ContainsFunc(all.In(Returned), isLeftOut):
+	case len(onKagami) > 0 && slices.ContainsFunc(allReturned, isLeftOut):
 		return refuse("a new return would replace what is stored about the last one; "+
-			"first run kagami reverse with --topics for %s", all.In(Returned))
+			"first run kagami reverse with --topics for %s", allReturned)
 	case len(onKagami) > 0:
 		return chooseReturn(selected[onKagami[0]]), onKagami, nil
 	case len(onTarget) > 0 && slices.ContainsFunc(allOnTarget, isLeftOut):
@@ -52,8 +55,8 @@ func ChooseReversal(all, selected Positions, o messages.ReverseOptions) (*Operat
 	case len(mirrored) > 0:
 		return chooseWhileFollowing(selected[mirrored[0]], o), mirrored, nil
 	case len(selected.In(Elsewhere)) > 0:
-		return refuse("these topics have moved to a cluster that is not the mirror's source: %s; after a return, "+
-			"give the mirror that cluster's address with kagami mirror alter, and repeat the command",
+		return refuse("these topics have moved to a cluster that is not the mirror's source: %s; "+
+			"see kagami status",
 			selected.In(Elsewhere))
 	}
 	return refuse("no selected topic can be reversed; --topics takes regular expressions, " +

@@ -29,6 +29,7 @@ const (
 	ReturnReady   State = "return-ready"
 	SwitchingBack State = "switching-back"
 	Returned      State = "returned"
+	Relocated     State = "relocated"
 	FailingBack   State = "failing-back"
 	FailedBack    State = "failed-back"
 	Elsewhere     State = "elsewhere"
@@ -68,6 +69,7 @@ var meanings = []meaning{
 	{ReturnReady, Kagami, Source, "The return has caught up."},
 	{SwitchingBack, None, Source, "The return verifies its copy, pauses the writes and hands the topic over."},
 	{Returned, Source, None, "The return has finished, and nothing copies the topic yet."},
+	{Relocated, Another, None, "The return has finished on a cluster that is not the source, and nothing follows it."},
 	{FailingBack, Kagami, Source, "The source is Kagami too, and mirrors the topic from here."},
 	{FailedBack, Source, None, "A switchover on the source has set the write fence here."},
 	{Elsewhere, Another, None, "The topic has moved to a cluster that is neither the source nor the target."},
@@ -87,7 +89,7 @@ func (s State) Writes() Cluster { return s.meaning().writes }
 func (s State) Standby() Cluster { return s.meaning().standby }
 
 // Facts is a set of circumstances that decide between the rows of a state.
-type Facts uint32
+type Facts uint64
 
 // The facts. Their values travel between nodes and clients, so add new ones at the end.
 const (
@@ -156,6 +158,8 @@ const (
 	LockedOut
 	// OneWay means that no guest can join the source, so that it cannot follow another cluster.
 	OneWay
+	// SomeFollowing means that a topic of the mirror takes its writes on the source, and is mirrored from there.
+	SomeFollowing
 )
 
 // Has reports whether f includes all of the given facts.
@@ -212,8 +216,11 @@ func (p Position) IsFollowing() bool { return slices.Contains(following, p.State
 
 // IsOnWayBack reports whether the topic is in a return, or waits to be mirrored again after one.
 func (p Position) IsOnWayBack() bool {
-	return slices.Contains(returning, p.State) || (p.State == Returned && !p.Has(Retired))
+	return slices.Contains(returning, p.State) || (p.HasReturned() && !p.Has(Retired))
 }
+
+// HasReturned reports whether a return has moved the topic away, and it is not mirrored again yet.
+func (p Position) HasReturned() bool { return p.State == Returned || p.State == Relocated }
 
 func (p Position) hasMoved() bool { return p.State == OnTarget || p.State == Promoted }
 
@@ -224,6 +231,7 @@ func (ps Positions) Relate() {
 		shared |= SomeReturning.If(slices.Contains(returning, p.State))
 		shared |= SomeMoved.If(p.hasMoved() && !p.Has(Retired))
 		shared |= SomeBehind.If(p.NeedsSource())
+		shared |= SomeFollowing.If(p.IsFollowing())
 	}
 	for name, p := range ps {
 		p.Facts |= shared

@@ -73,12 +73,17 @@ var startRows = []Row{
 		Refusal: "the return has finished; mirror from the source again with kagami reverse",
 	},
 	{
+		On: on{Start}, Guard: from(Relocated),
+		Refusal: "the return has moved it to another cluster, so the source is stale; follow that cluster with " +
+			"kagami reverse",
+	},
+	{
 		On: on{Start}, Guard: from(Elsewhere),
 		Refusal: "writing has moved to another cluster, so the source is stale; add --force to mirror it nevertheless",
 	},
 	{On: on{ForceStart}, Guard: from(Returned), To: Mirrored},
 	{
-		On: on{ForceStart}, Guard: from(OnKagami, OnTarget, Promoted, Stranded, Split, Elsewhere),
+		On: on{ForceStart}, Guard: from(OnKagami, OnTarget, Promoted, Stranded, Split, Relocated, Elsewhere),
 		To: Mirrored, GivesUp: laterWrites,
 	},
 
@@ -129,13 +134,13 @@ var moveRows = []Row{
 			"and repeat kagami failover; " + reclaiming,
 	},
 	{
-		On: on{ToKagami}, Guard: from(OnTarget, Promoted, Returned, Elsewhere),
+		On: on{ToKagami}, Guard: from(OnTarget, Promoted, Returned, Relocated, Elsewhere),
 		Refusal: "the target accepts writes; " + reclaiming,
 	},
 	{On: on{Reclaim}, Guard: from(Promoted), To: Split, GivesUp: laterWrites},
 	{On: on{Reclaim}, Guard: from(OnTarget).with(Unlocked), To: Split, GivesUp: laterWrites},
 	{
-		On: on{Reclaim}, Guard: from(Releasing, Stranded, OnTarget, Returned, Elsewhere), To: OnKagami,
+		On: on{Reclaim}, Guard: from(Releasing, Stranded, OnTarget, Returned, Relocated, Elsewhere), To: OnKagami,
 		GivesUp: laterWrites,
 	},
 }
@@ -153,7 +158,12 @@ var reverseRows = []Row{
 			"move them as kagami status says, or retire them",
 	},
 	{On: on{NoTarget}, Guard: from(OnTarget, Promoted), To: Mirrored},
-	{On: reversals, Guard: from(Returned), To: Mirrored},
+	{
+		On: reversals, Guard: from(Relocated).with(SomeFollowing),
+		Refusal: "a mirror has one source, and other topics are still mirrored from the present one; " +
+			"first move them with kagami switchover, as kagami status says",
+	},
+	{On: reversals, Guard: from(Returned, Relocated), To: Mirrored},
 	{
 		On: reversals, Guard: from(OnKagami, Split).with(KagamiSource),
 		Refusal: "the source is Kagami, which copies topics back by itself; follow docs/how-to/failback.md",

@@ -81,6 +81,10 @@ func (w world) run(ps Positions, c Command, topics ...string) world {
 	switch {
 	case c == Remove && !slices.Contains(returning, first.State):
 		next.mirror &^= HasTarget
+	case slices.Contains(reversals, c) && first.State == Relocated && next.topics[1].State == Relocated:
+		next.topics[1].State = Returned // its cluster is the source now
+	case slices.Contains(reversals, c) && first.State == Relocated && next.topics[0].State == Relocated:
+		next.topics[0].State = Returned
 	case slices.Contains(reversals, c) && first.State.Writes() == Target:
 		next.mirror = (w.mirror^Away)&Away | Reversed
 	}
@@ -145,6 +149,14 @@ func (w world) accidents() (next []world) {
 	case ReturnReady: // an interrupted switchover
 		become(SwitchingBack, 0)
 		become(s, LockedOut)
+	case Returned: // the return's target was not the source
+		changed := w
+		for i, p := range w.topics {
+			if p.State == Returned {
+				changed.topics[i].State = Relocated
+			}
+		}
+		next = append(next, changed)
 	case FailingBack: // a switchover without --reverse
 		become(FailedBack, 0)
 	}
@@ -185,7 +197,8 @@ func TestAdviceIsSafeAndLeadsHomeFromEveryReachableState(t *testing.T) {
 	for _, w := range reachable() {
 		reached[w.topics[0].State] = true
 		variants := []Facts{0, SourceDown}
-		if w.mirror&(KagamiSource|Reversed) == 0 && !w.has(Adopting, Returning, ReturnReady, SwitchingBack, Returned) {
+		hasHadGuest := w.has(Adopting, Returning, ReturnReady, SwitchingBack, Returned, Relocated)
+		if w.mirror&(KagamiSource|Reversed) == 0 && !hasHadGuest {
 			variants = append(variants, OneWay)
 		}
 		for _, variant := range variants {
@@ -260,7 +273,7 @@ func requireLeadsHome(t *testing.T, start world, proven map[world]bool) {
 			step = a.Otherwise
 		}
 		path = append(path, w, step.Command, "\n")
-		if step != none {
+		if topics = a.Topics(step, ps, topics); len(topics) > 0 {
 			w = w.run(ps, step.Command, topics...)
 		}
 		w.mirror &^= SourceDown

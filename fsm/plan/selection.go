@@ -21,7 +21,7 @@ type Selection struct {
 	// such topics of the target that this cluster lacks.
 	Recreated, Absent []string
 	// Unmirrored has the planned topics that are not mirrored from the target afterwards. MirrorsBack means that
-	// others are.
+	// others are, and that the target has the source's address or ID.
 	Unmirrored  []string
 	MirrorsBack bool
 	// Resumed and Forgotten have the topics that an aborted return to AbortedTarget may have left locked. This

@@ -176,6 +176,8 @@ func (a adviser) describe(advice cycle.Advice, topics []string) (SituationName, 
 		return ReadyToSwitch, a.returnAddress() + " has caught up with " + subject + ". " + a.duringReturn()
 	case cycle.SwitchingBack:
 		return Returning, "A switchover is moving " + subject + " to " + a.returnAddress() + "." + a.returnObstacles()
+	case cycle.Relocated:
+		return NoStandby, "Run the applications of " + subject + " on " + a.returnAddress() + ". " + noStandby
 	case cycle.Returned, cycle.FailedBack:
 		if p.Has(cycle.SourceDown) {
 			return NoStandby, describeLostWriter(a.Source, subject)

@@ -20,17 +20,19 @@ func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
 		want    string
 		givesUp bool
 	}{
-		"at home":      {fed, fed, "", false},
-		"all retired":  {retired, retired, "", false},
-		"source down":  {at(cycle.Fed, cycle.SourceDown), retired, "failover --to c:1", true},
-		"deleted":      {at(cycle.Fed, cycle.Deleted), fed, "failover --topics x --latest --to kagami", true},
-		"taken":        {at(cycle.OnKagami, 0), fed, "reverse", true},
-		"ready":        {at(cycle.ReturnReady, 0), fed, "switchover --topics x --to a:1", false},
-		"returned":     {at(cycle.Returned, 0), retired, "reverse", false},
-		"partial move": {at(cycle.OnTarget, 0), fed, "switchover --topics y --to c:1", false},
-		"promoted":     {at(cycle.Promoted, 0), at(cycle.OnTarget, 0), "reverse", true},
-		"away":         {at(cycle.Fed, cycle.Away), retired, "switchover --to c:1", false},
-		"false alarm":  {at(cycle.OnTarget, cycle.SourceInUse|cycle.Untouched), retired, "failover --undo", false},
+		"at home":       {fed, fed, "", false},
+		"all retired":   {retired, retired, "", false},
+		"source down":   {at(cycle.Fed, cycle.SourceDown), retired, "failover --to c:1", true},
+		"deleted":       {at(cycle.Fed, cycle.Deleted), fed, "failover --topics x --latest --to kagami", true},
+		"taken":         {at(cycle.OnKagami, 0), fed, "reverse", true},
+		"ready":         {at(cycle.ReturnReady, 0), fed, "switchover --topics x --to a:1", false},
+		"returned":      {at(cycle.Returned, 0), retired, "reverse", false},
+		"relocated":     {at(cycle.Relocated, 0), retired, "reverse", false},
+		"one relocated": {at(cycle.Relocated, 0), fed, "switchover --topics y --to c:1", false},
+		"partial move":  {at(cycle.OnTarget, 0), fed, "switchover --topics y --to c:1", false},
+		"promoted":      {at(cycle.Promoted, 0), at(cycle.OnTarget, 0), "reverse", true},
+		"away":          {at(cycle.Fed, cycle.Away), retired, "switchover --to c:1", false},
+		"false alarm":   {at(cycle.OnTarget, cycle.SourceInUse|cycle.Untouched), retired, "failover --undo", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			report := &Report{Target: &Target{Address: "c:1"}, Cycle: cycle.Positions{"x": row.x, "y": row.y}}

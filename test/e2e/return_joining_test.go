@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"kagami/fsm/cycle"
+	"kagami/messages"
 	"kagami/test/kafka"
 )
 
@@ -40,7 +41,8 @@ func TestTopicsThatAreCreatedOnKagamiReturnWithTheOthers(t *testing.T) {
 	w.takeNextStep("reverse", cycle.ClientsMoved, "--lock-out-writers", acceptAnyRisk, "--exclude=k-keep")
 	create("k-during", "private-too")
 	w.commitOffset(w.b, "app", "k-during", 3)
-	w.produceToSource("k-keep", Records{Count: 1, From: 10})
+	limit, _ := w.topicConfig(w.a, "k-keep", messages.LockSize)
+	require.False(t, messages.IsWriteLock(limit), "an excluded topic is not locked")
 	returned := []string{"k-during", "k-orders", "k-outage"}
 	logs := w.snapshotLogs(w.b, returned...)
 

@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/fsm/cycle"
 	"kagami/messages"
 	"kagami/test/kafka"
 	"kagami/test/kafka/leak"
@@ -140,11 +141,19 @@ func TestReturnMigratesKafka21ToEmptyCluster(t *testing.T) {
 	}, "the broker applies the ACL")
 	require.Equal(t, []string{acl.String()}, acls)
 
-	// The mirror's source is still the old cluster, so Kagami keeps the topics read-only.
+	// The mirror's source is still the old cluster, so Kagami keeps the topics read-only until the reversal.
 	w.awaitState("m", "STOPPED", topics...)
 	require.Error(t, Produce(w.ctx, w.bootstrap(), orders, Records{Count: 1}, kgo.DisableIdempotentWrite(),
 		kgo.RecordRetries(0)))
 	require.Equal(t, logs, w.snapshotLogs(w.b, topics...))
+
+	onNew := w.forTarget("m", w.source)
+	onNew.takeNextStep("reverse", cycle.Always)
+	w.produceToSource(orders, Records{Count: 10, From: 2000})
+	onNew.awaitProtected()
+	require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, topics...))
+	require.Equal(t, w.snapshotLogs(w.a, topics...), w.snapshotLogs(w.b, topics...))
+	require.Contains(t, onNew.kagami(0, "status"), "Mirror m of "+w.source.Bootstrap()+" is protected")
 }
 
 // checkUnusualLogs hands back logs whose beginnings differ between the clusters, a log that Kagami has

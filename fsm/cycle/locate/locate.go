@@ -104,6 +104,8 @@ func Topic(image *metadata.Image, mirror string, t *metadata.Topic, facts cycle.
 		p.State = afterMove(target, t)
 	case back.HasReturned(t) && back.IsSource(m):
 		p.State = cycle.Returned
+	case back.HasReturned(t):
+		p.State = cycle.Relocated
 	case !t.Move.IsZero():
 		p.State = cycle.Elsewhere
 	case t.HasSwitchedAway() && !facts.Has(cycle.CopiedBack):
