@@ -348,6 +348,24 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 	return c.awaitReady(ctx, []int{id}, 1)
 }
 
+// Rebuild replaces a KRaft cluster with an empty one that has the same addresses, settings and cluster ID.
+func (c *Cluster) Rebuild(ctx context.Context) error {
+	for _, id := range c.IDs() {
+		if err := errors.Join(c.Kill(id), os.RemoveAll(c.LogDir(id))); err != nil {
+			return err
+		}
+	}
+	if err := c.formatStorage(ctx); err != nil {
+		return err
+	}
+	for _, id := range c.IDs() {
+		if err := c.launchBroker(id); err != nil {
+			return err
+		}
+	}
+	return c.awaitReady(ctx, c.IDs(), c.opts.Brokers)
+}
+
 // UseRelease makes brokers start with another release from now on. No other call may run at the same time.
 func (c *Cluster) UseRelease(ctx context.Context, v Version) (err error) {
 	c.opts.Version = v
