@@ -26,7 +26,7 @@ type AdoptedTopic struct {
 	CopiedEnds []CopiedEnd `json:"copiedEnds,omitempty"`
 	// GuestEpochs has the result of [TargetPartition.GuestSpan] for each partition, if this cluster has fed it before.
 	GuestEpochs []EpochSpan `json:"guestEpochs,omitempty"`
-	// SourceLacks means that the source may lack older records of a handed over topic that no application has deleted.
+	// SourceLacks means that it may have the only copy of older records. A return unsets it if their loss is accepted.
 	SourceLacks bool `json:"sourceLacks,omitempty"`
 	// KeepBelow then has the end of those records in each partition, as the plan has found it. The local log start does
 	// not tell, because it may follow that of a new source only after the adoption.

@@ -21,7 +21,8 @@ func (p *planner) shorterLimit(c *candidate) string {
 	return guest.ShorterLimit(p.image.Mirror(p.req.Mirror), own, others...)
 }
 
-// keepOlder sets [messages.AdoptedTopic].KeepBelow in the plan, which lists the topics in the order of the candidates.
+// keepOlder sets [messages.AdoptedTopic].KeepBelow in the plan, and SourceLacks in that of a return. The plan lists the
+// topics in the order of the candidates.
 func (p *planner) keepOlder(candidates []*candidate) {
 	for i, c := range candidates {
 		ends := make([]int64, len(c.found))
@@ -31,5 +32,8 @@ func (p *planner) keepOlder(candidates []*candidate) {
 			}
 		}
 		p.report.Adopted[i].KeepBelow = messages.NewStartOffsets(ends)
+		if p.returning != nil {
+			p.report.Adopted[i].SourceLacks = c.keepsOnlyCopy()
+		}
 	}
 }

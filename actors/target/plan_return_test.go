@@ -166,3 +166,21 @@ func TestReturnPreparesTheCopyForTheConfigsThatFollow(t *testing.T) {
 		require.Equal(t, row.interim, c.adopted.Replaced[row.key] == row.own, "an abort restores it")
 	}
 }
+
+func TestReturnRemembersTheOnlyCopiesThatItsPlanKeeps(t *testing.T) {
+	for name, row := range map[string]struct {
+		topic plan.Topic
+		want  bool
+	}{
+		"deleted by the applications": {},
+		"lost by the standby":         {topic: plan.Topic{Lacked: messages.LossHere}, want: true},
+		"listed as a loss":            {topic: plan.Topic{Lacked: messages.LossHere, DeletingConfig: "retention.ms"}},
+	} {
+		a := &feed.Adoption{Divergence: feed.Divergence{Start: 10, End: 100}}
+		a.Log.Start = 50
+		p := planner{returning: &returnPlan{}}
+		p.report.Adopted = make([]messages.AdoptedTopic, 1)
+		p.keepOlder([]*candidate{{surveyed: &row.topic, found: []*feed.Adoption{a}}})
+		require.Equal(t, row.want, p.report.Adopted[0].SourceLacks, name)
+	}
+}

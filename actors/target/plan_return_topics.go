@@ -194,11 +194,23 @@ func olderAtRisk(t *plan.Topic, a *feed.Adoption, start int64) int64 {
 	if a.Replaced == "" && t.DeletingConfig == "" { // the target keeps them, with its own retention
 		return 0
 	}
+	return onlyOnTarget(t, a, start)
+}
+
+// onlyOnTarget counts the older offsets of a partition of which the target has the only copy.
+func onlyOnTarget(t *plan.Topic, a *feed.Adoption, start int64) int64 {
 	end := min(a.End, a.Log.Start)
 	if !t.SourceLacks() { // the later ones have expired here, or the applications have deleted them
 		end = min(end, start)
 	}
 	return max(0, end-a.Start)
+}
+
+// keepsOnlyCopy reports whether the plan of a return promises that the target keeps older records which only it has.
+func (c *candidate) keepsOnlyCopy() bool {
+	return c.surveyed.DeletingConfig == "" && slices.ContainsFunc(c.found, func(a *feed.Adoption) bool {
+		return a.Replaced == "" && onlyOnTarget(c.surveyed, a, c.StartOffsets.At(a.Host.Partition)) > 0
+	})
 }
 
 // tryChanges finds out whether the target would accept the changed configs and the new partitions.

@@ -122,6 +122,10 @@ func (p *returnPass) lastCheck() *CheckReturn {
 
 // checkReturn looks for what would stall the switchover, while applications can still write.
 func (p *returnPass) checkReturn() {
+	for _, t := range p.topics {
+		p.note(t.Name, t.checkOnlyCopy())
+	}
+
 	r := &p.returning
 	last := p.lastCheck()
 	a := &CheckReturn{SwitchesOver: p.Stored.Return.ReadsBack}
@@ -160,7 +164,8 @@ func (p *returnPass) isVerified() bool {
 	hasPassed := last != nil && last.hasPassed()
 	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
 	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
-	return hasPassed && hasRaisedEpochs && p.allCopies(isReady)
+	losesRecords := slices.ContainsFunc(p.topics, func(t topic) bool { return t.checkOnlyCopy() != nil })
+	return hasPassed && hasRaisedEpochs && !losesRecords && p.allCopies(isReady)
 }
 
 // fenceWrites makes this cluster reject plain commits and then writes, once the verification has nearly caught up.

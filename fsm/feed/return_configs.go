@@ -4,6 +4,7 @@ package feed
 // older records, and an abort has only the lock to undo.
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -40,14 +41,10 @@ func FollowConfigs(overrides, mirror map[string]string, defaults config.Values, 
 func (f FollowedConfigs) Apply(own map[string]string) map[string]string {
 	configs := maps.Collect(maps.All(own))
 	for key, value := range f.values {
-		now, set := own[key]
-		if !set {
-			now = f.defaults.String(key)
-		}
 		switch {
 		case value == nil:
 			delete(configs, key)
-		case isSameValue(now, *value):
+		case isSameValue(f.effective(own, key), *value):
 		case key == config.SegmentBytes:
 			configs[key] = strconv.FormatInt(max(config.ParseLimit(*value), config.SegmentBytesMin), 10)
 		default:
@@ -55,6 +52,14 @@ func (f FollowedConfigs) Apply(own map[string]string) map[string]string {
 		}
 	}
 	return configs
+}
+
+// effective returns the value that a config has on the target, given a topic's overrides.
+func (f FollowedConfigs) effective(own map[string]string, key string) string {
+	if value, set := own[key]; set {
+		return value
+	}
+	return f.defaults.String(key)
 }
 
 // isSameValue ignores the order of a list.
@@ -95,4 +100,21 @@ func (p *returnPass) followedChanges() ConfigChanges {
 		}
 	}
 	return changes
+}
+
+// checkOnlyCopy fails if a config has changed here since the plan, so that the target could remove the older records
+// that only it has. No operator has accepted that loss.
+func (t topic) checkOnlyCopy() error {
+	if !t.keepsOwnConfigs() || !t.adopted.SourceLacks {
+		return nil
+	}
+	own := t.ownConfigs()
+	for _, key := range slices.Sorted(maps.Keys(t.Followed.values)) {
+		value := t.Followed.values[key]
+		if value != nil && config.KeepsLess(key, *value, t.Followed.effective(own, key)) {
+			return fmt.Errorf("with Kagami's new %s, the target could remove the only copy of older records; "+
+				"change it back, or run kagami target remove, and then kagami reverse", key)
+		}
+	}
+	return nil
 }

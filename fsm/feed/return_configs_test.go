@@ -80,3 +80,23 @@ func TestReturnChangesConfigsOnlyWithTheRelease(t *testing.T) {
 		require.Equal(t, !aborts, s.returning.hasACLs)
 	}
 }
+
+func TestNoConfigRemovesTheOnlyCopyUnlessThePlanHasSaidSo(t *testing.T) {
+	s := readyReturn(t)
+	s.stored.Adoption(input.Topic, s.kafka.topics[input.Topic].ID).SourceLacks = true
+	follow := func(configs string) {
+		s.changeTopic(input.Topic, func(t *LocalTopic) {
+			t.Followed = FollowConfigs(configsOf(configs), nil, config.TopicValues(nil, nil), false)
+		})
+	}
+	follow("retention.ms=7")
+	s.run(time.Minute)
+	require.Contains(t, s.decision.Status.Problem, "only copy")
+	s.switchOver()
+	s.run(time.Minute)
+	require.Equal(t, messages.ReturnVerifying, s.stored.Step())
+
+	follow("retention.ms=-1")
+	s.endReturn()
+	require.Equal(t, messages.TargetFinished, s.stored.Phase)
+}
