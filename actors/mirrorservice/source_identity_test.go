@@ -169,7 +169,10 @@ func TestTopicsReturnedToARebuiltSourceAreMirroredOnceItIsAccepted(t *testing.T)
 			Name: "t", CreatedAt: n.store.Image().Topic("t").CreatedAt, TargetID: newID, Stage: messages.TargetReleased,
 		}}
 		n.submit(messages.StartTarget{
-			Target:     messages.Target{Mirror: "m", ID: "1", Topics: topics, Return: &messages.Return{}},
+			Target: messages.Target{
+				Mirror: "m", ID: "1", Address: src.Address(), ClusterID: "rebuilt", Topics: topics,
+				Return: &messages.Return{},
+			},
 			Partitions: []messages.TargetPartition{{Topic: "t"}},
 		})
 		n.submit(messages.ChangeTarget{Mirror: "m", ID: "1", Phase: messages.TargetFinished})
