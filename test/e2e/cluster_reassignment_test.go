@@ -146,16 +146,24 @@ func TestClusterSurvivesLossOfRack(t *testing.T) {
 	var streams []map[string]any
 	testkit.Await(s.t, "one journal replica in each rack", func() (err error) {
 		streams, err = s.nodes.Node(1).Query(s.ctx, "journal")
+		holders := map[any]bool{} // of the shards for partitions
 		for _, stream := range streams {
 			var racks []int
 			current, _ := stream["current"].([]any)
 			for _, id := range current {
 				racks = append(racks, (int(id.(float64))-1)/2)
+				if stream["shard"] != "meta" {
+					holders[id] = true
+				}
 			}
 			slices.Sort(racks)
 			if !slices.Equal(racks, []int{0, 1, 2}) {
 				return fmt.Errorf("the current replicas are in racks %v: %v", racks, stream)
 			}
+		}
+		// Until the load is even, a replica may move within a rack, which then has two of the stream's four.
+		if err == nil && len(holders) < len(s.nodes.IDs()) {
+			return fmt.Errorf("the load is not even yet: %v", streams)
 		}
 		return err
 	})
