@@ -18,7 +18,8 @@ import (
 func JoiningNext(image *metadata.Image, mirror string, positions cycle.Positions) (names []string) {
 	movedAt := int64(math.MaxInt64)
 	for _, name := range positions.In(cycle.OnKagami, cycle.Split) {
-		if t := image.Topic(name); !positions[name].Has(cycle.Retired) {
+		if !positions[name].Has(cycle.Retired) {
+			t := image.Topic(name)
 			movedAt = min(movedAt, cmp.Or(t.Stop.MetadataOffset, t.MirroredSince()))
 		}
 	}
