@@ -572,13 +572,10 @@ func TestTargetMigratesZooKeeperClusterAndThenAgain(t *testing.T) {
 		fed := w.addTarget(c, topic)
 		isOneWay := clusterID != ""
 		for _, command := range []string{"check", "switchover --yes --quiet-period 1s"} {
-			require.Equal(
-				t,
-				isOneWay,
-				strings.Contains(fed.kagami(0, strings.Fields(command)...), protection.NoWayBack),
-			)
+			output := fed.kagami(0, strings.Fields(command)...)
+			require.Equal(t, isOneWay, strings.Contains(output, protection.NoWayBack), output)
 		}
-		require.Equal(t, isOneWay, strings.Contains(fed.kagami(0, "status"), "--no-target"))
+		require.Equal(t, isOneWay, strings.Contains(fed.kagami(1, "status"), "--no-target"))
 		fed.onTarget.b = fed.onTarget.a
 		require.Equal(t, want, valuesOf(fed.onTarget.readAll(topic, kgo.ReadCommitted())))
 		require.EqualValues(t, 2, w.committedOffset(fed.onTarget.a, topic, topic))
