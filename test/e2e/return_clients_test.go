@@ -61,7 +61,7 @@ func (fix *fixture) startHastyApplication(name string) (stop func()) {
 // startExactApplication has a transaction for each job, and ends at its first error.
 func (fix *fixture) startExactApplication(name string) (stop func()) {
 	session, err := kgo.NewGroupTransactSession(testkit.Options(fix.bootstrap(), kgo.ConsumerGroup(name),
-		kgo.ConsumeTopics("jobs"), kgo.TransactionalID(name), kgo.RequireStableFetchOffsets())...)
+		kgo.ConsumeTopics("jobs"), kgo.TransactionalID(name))...)
 	require.NoError(fix.t, err)
 	fix.t.Cleanup(session.Close)
 	return fix.runJobs(func(ctx context.Context) {
