@@ -41,9 +41,10 @@ func TestQuickStartRunsAsWritten(t *testing.T) {
 			`kagami target add --target c:9092 --target-config <(echo guest.listener=PLAINTEXT)`,
 			"settings have been replaced",
 		},
-		{commands[1], "nothing was changed"},
+		{commands[1], "Nothing was changed, because the mirror has this target already"},
 		// A reversal before the failover leaves both clusters in their roles.
-		{"kagami status --wait 5m\nkagami reverse --target a:9092", "copies a:9092 and feeds c:9092"},
+		{"kagami status --wait 5m\nkagami reverse --target a:9092 2>&1 # exits with 1", "has nothing to reverse"},
+		{"kagami reverse", "copies a:9092 and feeds c:9092\nNothing was changed"},
 		{commands: "lose-a"},
 		{commands: commands[2]},
 		{`echo new | kagami topic produce orders -b c:9092
