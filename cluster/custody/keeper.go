@@ -31,7 +31,10 @@ const (
 )
 
 const (
-	surveyInterval = time.Second
+	// A survey visits every entry, so each entriesPerInterval of them add another surveyInterval.
+	surveyInterval     = time.Second
+	entriesPerInterval = 250
+	surveyIntervalMax  = 3 * time.Second // less than copyDelay
 	// pageTimeout limits the wait for one page of a node's inventory.
 	pageTimeout = 2 * time.Second
 	// copyDelay is how long a copy must be missing before it is fetched. The nodes create and drop an entry one after
@@ -90,7 +93,7 @@ func (k *Keeper) census() census {
 	return k.latest
 }
 
-// Findings returns the notes about a mirror's entries, as of about a second ago. It does not block.
+// Findings returns the notes about a mirror's entries, as of the last survey. It does not block.
 func (k *Keeper) Findings(image *metadata.Image, mirror string) []protection.Finding {
 	return k.census().findings(image, mirror, k.cfg.Store.ExpiresAt)
 }
@@ -110,8 +113,9 @@ func (k *Keeper) CountMissing(ctx context.Context) (map[messages.NodeID]int, err
 }
 
 func (k *Keeper) watch(ctx context.Context) {
-	for clock.Tick(ctx, k.cfg.Clock, surveyInterval) == nil {
+	for interval := surveyInterval; clock.Tick(ctx, k.cfg.Clock, interval) == nil; {
 		c, _ := k.survey(ctx) // the status reports the nodes that do not respond
+		interval = min(surveyIntervalMax, surveyInterval*time.Duration(1+len(c.entries)/entriesPerInterval))
 		k.mu.Lock()
 		k.latest = c
 		k.mu.Unlock()
@@ -147,7 +151,7 @@ func (k *Keeper) readInventory(
 	if node != k.cfg.Bus.Node() && !k.cfg.IsLive(node) {
 		return all, bus.ErrNoResponders
 	}
-	for req := (quarantine.InventoryRequest{Known: known.Version}); ; {
+	for req := (quarantine.InventoryRequest{Known: known.Version, AcceptsDelta: true}); ; {
 		bounded, cancel := context.WithTimeoutCause(ctx, pageTimeout, messages.ErrTimedOut)
 		page, err := inventoryCall.Call(bounded, k.cfg.Bus, node, req)
 		cancel()
@@ -156,8 +160,9 @@ func (k *Keeper) readInventory(
 		}
 		all.Version = cmp.Or(all.Version, page.Version)
 		all.Items = append(all.Items, page.Items...)
+		all.IsDelta = all.IsDelta || page.IsDelta
 		if !page.More {
-			return all, nil
+			return all.After(known), nil
 		}
 		req.After = all.Items[len(all.Items)-1].ID
 	}

@@ -35,6 +35,9 @@ type nodeQuarantine struct {
 	// earlyOffsets counts the offsets that source clusters removed although the topic's retention
 	// settings would have kept them.
 	earlyOffsets atomic.Int64
+	// These are only used by observe: the quarantined topics at the last drop, and whether that has succeeded.
+	keptTopics []metadata.QuarantinedTopic
+	hasDropped bool
 }
 
 // EarlyRemovals counts the offsets that source clusters removed although the topic's retention
@@ -275,19 +278,28 @@ func (q *nodeQuarantine) observe(img *metadata.Image, topics map[string]struct{}
 			q.ObservePolicy(name, t.Key(0), p)
 		}
 	}
+	// Dropping visits every entry, and each new entry causes another image, which has its audit event.
+	if len(topics) > 0 || !q.hasDropped || !slices.Equal(q.keptTopics, img.QuarantinedTopics()) {
+		q.dropDeletedTopics(img)
+	}
+	if err := q.SavePolicies(); err != nil {
+		q.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides "+
+			"which removed records to keep", zap.Error(err))
+	}
+}
+
+func (q *nodeQuarantine) dropDeletedTopics(img *metadata.Image) {
 	err := q.DropDeletedTopics(func(key messages.PartitionKey) bool {
 		t := img.TopicByID(key.TopicID)
 		_, outlivesTopic := img.Quarantined(key)
 		topicExists := t != nil && t.CreatedAt == key.CreatedAt
 		return !outlivesTopic && key.CreatedAt <= img.Offset() && !topicExists
 	})
+	q.keptTopics = img.QuarantinedTopics()
+	q.hasDropped = err == nil
 	if err != nil {
 		q.log.Warn("cannot remove the quarantined records of a deleted topic; they stay on disk for now",
 			zap.Error(err))
-	}
-	if err := q.SavePolicies(); err != nil {
-		q.log.Warn("cannot save the history of the topics' retention settings, from which the quarantine decides "+
-			"which removed records to keep", zap.Error(err))
 	}
 }
 

@@ -1,6 +1,7 @@
 package quarantine
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -74,26 +75,19 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 		m.Audit.Quarantined = m.Audit.Mirror != "" && !m.Audit.IsEmpty()
 	}
 	r.From, r.To = max(r.From, m.EndOffset, log.LogStart()), min(r.To, log.End())
-	dir := filepath.Join(s.dir, id)
 	var err error
 	switch {
-	case r.From < r.To:
+	case r.From < r.To && existed:
 		err = s.extendEntry(&m, log, r)
+	case r.From < r.To:
+		err = s.createEntry(&m, log, r)
 	case existed && r.Renew:
 		m.Time = s.opts.Clock.Now().UTC()
 		err = s.saveManifest(&m)
 	case existed:
 		// The records are already quarantined. Sync the directory anyway, because a crash may have left
 		// it unsynced.
-		err = s.opts.FS.SyncDir(dir)
-	}
-	switch {
-	case existed || r.From >= r.To:
-	case err != nil || len(m.Segments) == 0:
-		err = errors.Join(err, s.removeDir(id))
-	default:
-		s.logger(m).Warn("saved records in the quarantine before removing them from the log; "+
-			"see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+		err = s.opts.FS.SyncDir(filepath.Join(s.dir, id))
 	}
 	if err != nil {
 		return fmt.Errorf("quarantine offsets %d to %d of %s: %w: %w",
@@ -105,18 +99,50 @@ func (s *Store) Keep(log persistence.Log, r Request) error {
 	return nil
 }
 
-func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
-	dir := filepath.Join(s.dir, m.ID)
-	if len(m.Segments) == 0 {
-		if err := s.makeDir(dir); err != nil {
-			return err
-		}
-		// Write the entry's manifest, the file that lists its segments, before adding any segment.
-		// After a crash, Open can then tell an unfinished entry from one that has lost its manifest.
-		if err := s.writeJSON(filepath.Join(dir, manifestFile), m); err != nil {
-			return err
-		}
+// createEntry does nothing if the range has no batches.
+func (s *Store) createEntry(m *manifest, log persistence.Log, r Request) (err error) {
+	staged := m.ID + ".new" + deletedSuffix // after a crash, Open removes it
+	defer func() { err = errors.Join(err, s.opts.FS.RemoveAll(filepath.Join(s.dir, staged))) }()
+	if err := s.makeDir(staged); err != nil {
+		return err
 	}
+	if err := s.addSegments(m, staged, log, r); err != nil || len(m.Segments) == 0 {
+		return err
+	}
+	*m = m.withTotals()
+	if err := s.publish(*m, staged); err != nil {
+		return err
+	}
+	s.logger(*m).Warn("saved records in the quarantine before removing them from the log; "+
+		"see kagami quarantine list", zap.String("principal", m.Principal), zap.String("detail", m.Detail))
+	return nil
+}
+
+// publish durably turns the directory staged, which has the segments of m, into a new entry. The caller has locked it.
+func (s *Store) publish(m manifest, staged string) error {
+	if err := s.writeJSON(filepath.Join(s.dir, staged, manifestFile), m); err != nil {
+		return err
+	}
+	err := s.opts.FS.Rename(filepath.Join(s.dir, staged), filepath.Join(s.dir, m.ID))
+	if err = cmp.Or(err, s.opts.FS.SyncDir(s.dir)); err != nil {
+		return errors.Join(err, s.removeDir(m.ID))
+	}
+	s.putEntry(m)
+	return nil
+}
+
+func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
+	if err := s.addSegments(m, m.ID, log, r); err != nil {
+		return err
+	}
+	if err := s.opts.FS.SyncDir(filepath.Join(s.dir, m.ID)); err != nil {
+		return err
+	}
+	return s.saveManifest(m)
+}
+
+// addSegments adds the requested records to m, and their files to the named directory of the quarantine.
+func (s *Store) addSegments(m *manifest, dir string, log persistence.Log, r Request) error {
 	// The log's segments may be hard-linked into the quarantine. Flush them first, because a link
 	// does not make unsynced writes durable.
 	if err := log.Flush(); err != nil {
@@ -128,16 +154,16 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 	m.Segments = slices.Clone(m.Segments)
 	m.Time = s.opts.Clock.Now().UTC()
 	if len(m.Segments) == 0 && len(r.Reopened) > 0 {
-		if err := s.addReopened(m, log, r); err != nil {
+		if err := s.addReopened(m, dir, log, r); err != nil {
 			return err
 		}
 	}
-	err := log.WithExtents(r.From, r.To, func(extents []persistence.Extent) error {
+	return log.WithExtents(r.From, r.To, func(extents []persistence.Extent) error {
 		for i, e := range extents {
 			if e.Size == 0 || s.growLastSegment(m, e) {
 				continue
 			}
-			seg, err := s.addSegment(m.ID, e, r.InPlace && i == 0)
+			seg, err := s.addSegment(dir, e, r.InPlace && i == 0)
 			if err != nil {
 				return err
 			}
@@ -145,13 +171,6 @@ func (s *Store) extendEntry(m *manifest, log persistence.Log, r Request) error {
 		}
 		return nil
 	})
-	if err != nil || len(m.Segments) == 0 {
-		return err
-	}
-	if err := s.opts.FS.SyncDir(dir); err != nil {
-		return err
-	}
-	return s.saveManifest(m)
 }
 
 // growLastSegment extends the last segment of the quarantine entry m by the byte range e, and
@@ -172,10 +191,10 @@ func (s *Store) growLastSegment(m *manifest, e persistence.Extent) bool {
 
 // addSegment hard-links the log segment that contains e into a quarantine entry's directory. It
 // copies the bytes of e instead if mustCopy is set or the link fails.
-func (s *Store) addSegment(id string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
+func (s *Store) addSegment(dir string, e persistence.Extent, mustCopy bool) (_ segment, err error) {
 	fsys := s.opts.FS
 	seg := segment{From: e.From, To: e.To, Size: e.Size}
-	path := s.segmentPath(id, seg)
+	path := s.segmentPath(dir, seg)
 	// An interrupted attempt may have left a hard link to the log's segment at this path. Remove
 	// the link, because writing through it would damage the log.
 	if err := fsys.RemoveAll(path); err != nil {

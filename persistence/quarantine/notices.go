@@ -148,7 +148,7 @@ func (s *Store) Note(n Notice) {
 	}
 	var err error
 	if !n.Quarantined { // otherwise the entry has created the directory
-		err = s.makeDir(s.dir)
+		err = s.makeDir("")
 	}
 	if err = errors.Join(err, s.writeJSON(filepath.Join(s.dir, n.fileName()), n)); err != nil {
 		s.opts.Logger.Warn("cannot store an audit event about removed records; a crash now would lose it",

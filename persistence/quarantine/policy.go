@@ -192,7 +192,7 @@ func (s *Store) SavePolicies() error {
 	policies := maps.Clone(s.policies)
 	s.policiesDirty = false
 	s.mu.Unlock()
-	err := s.makeDir(s.dir)
+	err := s.makeDir("")
 	if err == nil {
 		err = s.writeJSON(filepath.Join(s.dir, policiesFile), policies)
 	}

@@ -89,7 +89,7 @@ func (s *Store) Batches(
 	key messages.PartitionKey, from int64, match func(messages.QuarantineEntry) bool,
 ) (messages.QuarantineEntry, iter.Seq2[[]byte, error]) {
 	var m messages.QuarantineEntry
-	if found := s.entriesOf(key, func(m manifest) bool { return match(m.QuarantineEntry) }); len(found) > 0 {
+	if found := s.entriesOf(key, func(m *manifest) bool { return match(m.QuarantineEntry) }); len(found) > 0 {
 		m = found[len(found)-1].QuarantineEntry
 	}
 	return m, func(yield func([]byte, error) bool) {

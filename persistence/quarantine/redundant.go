@@ -16,15 +16,19 @@ type LogState struct {
 	CaughtUp bool
 }
 
-func (m manifest) awaitsCopy() bool {
+func (m *manifest) awaitsCopy() bool {
 	return m.Reason.BecomesRedundant() && !m.Redundant && !m.Interrupted
 }
 
 // AwaitingCopy returns the partitions for which [Store.ObserveCopy] must be called.
 func (s *Store) AwaitingCopy() map[messages.PartitionKey]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matchingEntries(manifest.awaitsCopy) {
-		keys[m.Key] = true
+	for _, m := range s.entries {
+		if m.awaitsCopy() {
+			keys[m.Key] = true
+		}
 	}
 	return keys
 }
@@ -33,7 +37,7 @@ func (s *Store) AwaitingCopy() map[messages.PartitionKey]bool {
 // stop, an offset jump and new records can take those offsets, so the log's end no longer proves anything. The log
 // must not be truncated during the call.
 func (s *Store) ObserveCopy(key messages.PartitionKey, log LogState) (err error) {
-	for _, candidate := range s.entriesOf(key, manifest.awaitsCopy) {
+	for _, candidate := range s.entriesOf(key, (*manifest).awaitsCopy) {
 		unlock := s.lockEntry(candidate.ID)
 		// With the same lineage, the log has yet to be truncated.
 		if m, _ := s.getEntry(candidate.ID); m.awaitsCopy() && m.Lineage != log.Lineage {

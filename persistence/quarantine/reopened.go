@@ -34,7 +34,7 @@ func Reopened(log persistence.Log, offset int64) ([]persistence.OpenTransaction,
 
 // addReopened copies the batches of r.Reopened into the first segment of a new entry. Damaged batches end the copy,
 // because they must not prevent the truncation.
-func (s *Store) addReopened(m *manifest, log persistence.Log, r Request) (err error) {
+func (s *Store) addReopened(m *manifest, dir string, log persistence.Log, r Request) (err error) {
 	seg := segment{From: r.From, To: r.From}
 	first := map[int64]int64{}
 	for _, t := range r.Reopened {
@@ -43,7 +43,7 @@ func (s *Store) addReopened(m *manifest, log persistence.Log, r Request) (err er
 		m.Reopened = append(m.Reopened, transaction{t.ProducerID, t.FirstOffset, r.From})
 	}
 	m.NextLineage = r.NextLineage
-	path := s.segmentPath(m.ID, seg)
+	path := s.segmentPath(dir, seg)
 	if err := s.opts.FS.RemoveAll(path); err != nil || seg.From == seg.To {
 		return err
 	}

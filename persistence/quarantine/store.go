@@ -56,6 +56,8 @@ type Store struct {
 	// segments) is missing or invalid. It does not change after Open.
 	damaged map[string]bool
 	limits  atomic.Pointer[Limits]
+	// isDirSynced means that this process has made the name of dir durable.
+	isDirSynced atomic.Bool
 	// stripes are locks, selected by a hash of the entry ID, that serialize the file operations on
 	// an entry. Lock a stripe before mu.
 	stripes stripes
@@ -65,15 +67,16 @@ type Store struct {
 	saving      sync.Mutex // serializes SavePolicies
 
 	mu sync.Mutex
-	// entries maps the ID of each quarantine entry to its description. The slices in a description
+	// entries maps the ID of each quarantine entry to its description. A description and its slices
 	// are never modified in place, so a copy can be read without holding mu.
-	entries       map[string]manifest
+	entries       map[string]*manifest
 	byKey         map[messages.PartitionKey][]string // the IDs of each partition's entries
 	evicted       map[messages.RemovalReason]int64
 	policies      map[string]policyHistory
 	policiesDirty bool
 	notices       map[string]Notice // by file name
 	version       int64             // see [Inventory]
+	completeFrom  int64             // the version at the start, or after the last deletion
 }
 
 // manifest describes one quarantine entry: its partition, segments and uncommitted transactions.
@@ -95,6 +98,8 @@ type manifest struct {
 	Interrupted bool `json:"interrupted,omitempty"`
 	// Audit describes the removal. It is zero if the audit does not record that.
 	Audit Notice `json:"audit,omitzero"`
+
+	changedIn int64 // the store's version after the last change
 }
 
 // segment is the byte range of a quarantined file that holds the offsets [From, To).
@@ -108,11 +113,12 @@ type segment struct {
 // Open loads the quarantine of a data directory. No entry expires until SetLimits is called.
 func Open(opts Options) (*Store, error) {
 	s := &Store{
-		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]manifest{},
+		opts: opts, dir: filepath.Join(opts.DataDir, "quarantine"), entries: map[string]*manifest{},
 		byKey:   map[messages.PartitionKey][]string{},
 		damaged: map[string]bool{}, evicted: map[messages.RemovalReason]int64{}, policies: map[string]policyHistory{},
 		version: opts.Clock.Now().UnixNano(), notices: map[string]Notice{}, noticed: make(chan struct{}, 1),
 	}
+	s.completeFrom = s.version
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
 	files, err := opts.FS.ReadDir(s.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -203,16 +209,18 @@ func (s *stripes) lock(id string) (unlock func()) {
 func (s *Store) getEntry(id string) (manifest, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m, ok := s.entries[id]
-	return m, ok
+	if m, ok := s.entries[id]; ok {
+		return *m, true
+	}
+	return manifest{}, false
 }
 
 // matchingEntries returns the entries for which match is true, oldest first. match runs with s.mu held.
-func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
+func (s *Store) matchingEntries(match func(*manifest) bool) (out []manifest) {
 	s.mu.Lock()
 	for _, m := range s.entries {
 		if match(m) {
-			out = append(out, m)
+			out = append(out, *m)
 		}
 	}
 	s.mu.Unlock()
@@ -220,11 +228,11 @@ func (s *Store) matchingEntries(match func(manifest) bool) (out []manifest) {
 }
 
 // entriesOf is like matchingEntries, for one partition.
-func (s *Store) entriesOf(key messages.PartitionKey, match func(manifest) bool) (out []manifest) {
+func (s *Store) entriesOf(key messages.PartitionKey, match func(*manifest) bool) (out []manifest) {
 	s.mu.Lock()
 	for _, id := range s.byKey[key] {
 		if match(s.entries[id]) {
-			out = append(out, s.entries[id])
+			out = append(out, *s.entries[id])
 		}
 	}
 	s.mu.Unlock()
@@ -239,7 +247,7 @@ func oldestFirst(entries []manifest) []manifest {
 // List returns all entries, oldest first, followed by the damaged ones (see
 // messages.QuarantineDamaged).
 func (s *Store) List() []messages.QuarantineEntry {
-	all := s.matchingEntries(func(manifest) bool { return true })
+	all := s.matchingEntries(func(*manifest) bool { return true })
 	out := make([]messages.QuarantineEntry, 0, len(all))
 	for _, m := range all {
 		out = append(out, m.QuarantineEntry)
@@ -264,7 +272,7 @@ func (s *Store) isDamaged(id string) bool {
 // Removals counts the offsets in a partition's entries to which the source's removals have added since a time. expireAt
 // is when the first of those entries expires.
 func (s *Store) Removals(key messages.PartitionKey, since time.Time) (offsets int64, expireAt time.Time) {
-	for _, m := range s.entriesOf(key, func(m manifest) bool {
+	for _, m := range s.entriesOf(key, func(m *manifest) bool {
 		return !m.Time.Before(since) &&
 			(m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalSourceGap)
 	}) {
@@ -322,8 +330,9 @@ func (s *Store) putEntry(m manifest) {
 	if _, known := s.entries[m.ID]; !known {
 		s.byKey[m.Key] = append(s.byKey[m.Key], m.ID)
 	}
-	s.entries[m.ID] = m
-	s.noteChangeLocked(m)
+	s.noteChangeLocked(&m)
+	m.changedIn = s.version
+	s.entries[m.ID] = &m
 }
 
 // checksummed wraps the content of a JSON file.
@@ -362,12 +371,15 @@ func (s *Store) writeJSON(path string, v any) error {
 	return persistence.ReplaceFile(s.opts.FS, path, b)
 }
 
-// makeDir durably creates the quarantine directory, or an entry's directory in it.
-func (s *Store) makeDir(dir string) error {
-	if err := s.opts.FS.MkdirAll(dir); err != nil {
+// makeDir durably creates the quarantine directory. Unless name is empty, it also creates a directory in it, without a
+// sync.
+func (s *Store) makeDir(name string) error {
+	if err := s.opts.FS.MkdirAll(filepath.Join(s.dir, name)); err != nil || s.isDirSynced.Load() {
 		return err
 	}
-	return errors.Join(s.opts.FS.SyncDir(s.dir), s.opts.FS.SyncDir(s.opts.DataDir))
+	err := s.opts.FS.SyncDir(s.opts.DataDir)
+	s.isDirSynced.Store(err == nil)
+	return err
 }
 
 func (s *Store) logger(m manifest) *zap.Logger {

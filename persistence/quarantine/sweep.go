@@ -32,7 +32,7 @@ func Evictable(reason messages.RemovalReason) bool { return slices.Contains(evic
 // Drop durably deletes the quarantine entry with the given id, if it belongs to topic. It does
 // nothing if there is no such entry.
 func (s *Store) Drop(topic, id string, by messages.Requester) error {
-	return s.deleteWhere(messages.EntryDropped, by, func(m manifest) bool { return m.ID == id && m.Topic == topic })
+	return s.deleteWhere(messages.EntryDropped, by, func(m *manifest) bool { return m.ID == id && m.Topic == topic })
 }
 
 // DropDeletedTopics deletes the entries and policies of topics for which deleted is true.
@@ -45,14 +45,14 @@ func (s *Store) DropDeletedTopics(deleted func(messages.PartitionKey) bool) erro
 		}
 	}
 	s.mu.Unlock()
-	return s.deleteWhere(messages.EntryDeleted, messages.Requester{}, func(m manifest) bool { return deleted(m.Key) })
+	return s.deleteWhere(messages.EntryDeleted, messages.Requester{}, func(m *manifest) bool { return deleted(m.Key) })
 }
 
 // Sweep deletes expired entries. It then evicts the oldest segments while Limits.DeletedBytesMax
 // is exceeded or disk space is low. It never evicts records that were truncated from the end of a
 // log.
 func (s *Store) Sweep() error {
-	err := s.deleteWhere(messages.EntryExpired, messages.Requester{}, func(m manifest) bool {
+	err := s.deleteWhere(messages.EntryExpired, messages.Requester{}, func(m *manifest) bool {
 		return !s.opts.Clock.Now().Before(s.ExpiresAt(m.QuarantineEntry))
 	})
 	if limit := s.limits.Load().DeletedBytesMax; limit >= 0 {
@@ -72,10 +72,10 @@ func (s *Store) Sweep() error {
 	return errors.Join(err, s.evict("low disk space", needed, evictable...))
 }
 
-func (s *Store) deleteWhere(fate messages.EntryFate, by messages.Requester, match func(manifest) bool) (err error) {
+func (s *Store) deleteWhere(fate messages.EntryFate, by messages.Requester, match func(*manifest) bool) (err error) {
 	for _, candidate := range s.matchingEntries(match) {
 		unlock := s.lockEntry(candidate.ID)
-		if m, ok := s.getEntry(candidate.ID); ok && match(m) {
+		if m, ok := s.getEntry(candidate.ID); ok && match(&m) {
 			s.logger(m).Info("deleting quarantine entry",
 				zap.String("cause", string(fate)), zap.String("principal", by.Principal))
 			s.noteFate(m, fate, by)
@@ -119,6 +119,7 @@ func (s *Store) deleteLocked(id string) error {
 		delete(s.byKey, key)
 	}
 	s.noteChangeLocked(s.entries[id])
+	s.completeFrom = s.version
 	delete(s.entries, id)
 	s.signalNotices()
 	return nil
@@ -128,7 +129,7 @@ func (s *Store) deleteLocked(id string) error {
 // reasons in the given order, and through each reason's entries from oldest to newest.
 func (s *Store) evict(cause string, bytesToFree int64, reasons ...messages.RemovalReason) error {
 	for _, reason := range reasons {
-		for _, m := range s.matchingEntries(func(m manifest) bool { return bytesToFree > 0 && m.Reason == reason }) {
+		for _, m := range s.matchingEntries(func(m *manifest) bool { return bytesToFree > 0 && m.Reason == reason }) {
 			freed, err := s.shrinkEntry(m.ID, bytesToFree)
 			s.mu.Lock()
 			s.evicted[reason] += freed

@@ -59,13 +59,13 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 // in the quarantine whose transaction is still open in the log.
 func (s *Store) Undecided() map[messages.PartitionKey]bool {
 	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matchingEntries(func(m manifest) bool { return m.awaitsTxnOutcome() || len(m.Reopened) > 0 }) {
+	for _, m := range s.matchingEntries(func(m *manifest) bool { return m.awaitsTxnOutcome() || len(m.Reopened) > 0 }) {
 		keys[m.Key] = true
 	}
 	return keys
 }
 
-func (m manifest) awaitsTxnOutcome() bool {
+func (m *manifest) awaitsTxnOutcome() bool {
 	return len(m.Open) > 0 && m.Reason == messages.RemovalSourceDeleted
 }
 
@@ -73,10 +73,10 @@ func (m manifest) awaitsTxnOutcome() bool {
 // quarantined. It must run before their COMMIT or ABORT markers are deleted from the log, and the
 // log must not change during the call.
 func (s *Store) Resolve(log persistence.Log, key messages.PartitionKey, lineage int64) (err error) {
-	for _, m := range s.entriesOf(key, func(m manifest) bool { return m.awaitsTxnOutcome() && m.Lineage == lineage }) {
+	for _, m := range s.entriesOf(key, func(m *manifest) bool { return m.awaitsTxnOutcome() && m.Lineage == lineage }) {
 		err = errors.Join(err, s.resolveOpenTransactions(log, m.ID))
 	}
-	for _, m := range s.entriesOf(key, func(m manifest) bool {
+	for _, m := range s.entriesOf(key, func(m *manifest) bool {
 		return len(m.Reopened) > 0 && m.NextLineage == lineage
 	}) {
 		err = errors.Join(err, s.resolveReopened(log, m.ID))

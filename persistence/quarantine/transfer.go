@@ -33,20 +33,37 @@ type Inventory struct {
 	Version int64 // changes whenever one of those entries does, on any page
 	Items   []Item
 	More    bool
+	// IsDelta means that the entries which have not changed since the known version are left out. All of them remain.
+	IsDelta bool
+}
+
+// After returns all entries in any order, given the complete inventory of the known version.
+func (in Inventory) After(known Inventory) Inventory {
+	if !in.IsDelta {
+		return in
+	}
+	changed := map[string]bool{}
+	for _, item := range in.Items {
+		changed[item.ID] = true
+	}
+	others := slices.DeleteFunc(slices.Clone(known.Items), func(item Item) bool { return changed[item.ID] })
+	return Inventory{Version: in.Version, Items: append(others, in.Items...)}
 }
 
 // InventoryRequest selects the entries whose ID is above After. It selects none if the version is still Known.
 type InventoryRequest struct {
 	Known int64
 	After string
+	// AcceptsDelta allows a response with [Inventory].IsDelta.
+	AcceptsDelta bool
 }
 
-func (m manifest) isRoutine() bool {
+func (m *manifest) isRoutine() bool {
 	return m.Reason == messages.RemovalSourceDeleted || m.Reason == messages.RemovalTopicDeleted ||
 		m.Reason == messages.RemovalReplicaRepair
 }
 
-func (s *Store) noteChangeLocked(m manifest) {
+func (s *Store) noteChangeLocked(m *manifest) {
 	if !m.isRoutine() {
 		s.version++
 	}
@@ -59,12 +76,15 @@ func (s *Store) Inventory(req InventoryRequest) Inventory {
 	if req.Known == s.version {
 		return Inventory{Version: s.version}
 	}
+	isDelta := req.AcceptsDelta && s.completeFrom < req.Known && req.Known < s.version
 	var items []Item
 	for id, m := range s.entries {
-		if id > req.After && !m.isRoutine() {
-			m.Principal = ""
-			m.Detail = ""
-			items = append(items, Item{m.QuarantineEntry, m.Key})
+		isKnown := isDelta && m.changedIn <= req.Known
+		if id > req.After && !m.isRoutine() && !isKnown {
+			item := Item{m.QuarantineEntry, m.Key}
+			item.Principal = ""
+			item.Detail = ""
+			items = append(items, item)
 		}
 	}
 	slices.SortFunc(items, func(a, b Item) int { return cmp.Compare(a.ID, b.ID) })
@@ -72,6 +92,7 @@ func (s *Store) Inventory(req InventoryRequest) Inventory {
 		Version: s.version,
 		Items:   items[:min(len(items), inventoryPage)],
 		More:    len(items) > inventoryPage,
+		IsDelta: isDelta,
 	}
 }
 
@@ -145,9 +166,8 @@ func (s *Store) Import(id string, read ChunkReader) (err error) {
 		return fmt.Errorf("not a manifest of version %d for entry %q", formatVersion, id)
 	}
 	staged := id + ".import" + deletedSuffix // after a crash, Open removes it
-	dir := filepath.Join(s.dir, staged)
-	defer func() { err = errors.Join(err, s.opts.FS.RemoveAll(dir)) }()
-	if err := s.makeDir(dir); err != nil {
+	defer func() { err = errors.Join(err, s.opts.FS.RemoveAll(filepath.Join(s.dir, staged))) }()
+	if err := s.makeDir(staged); err != nil {
 		return err
 	}
 	for i, seg := range m.Segments {
@@ -156,21 +176,11 @@ func (s *Store) Import(id string, read ChunkReader) (err error) {
 		}
 		m.Segments[i].Pos = 0
 	}
-	if err := s.writeJSON(filepath.Join(dir, manifestFile), m); err != nil {
-		return err
-	}
 	defer s.lockEntry(id)()
 	if _, exists := s.getEntry(id); exists {
 		return nil
 	}
-	if err := s.opts.FS.Rename(dir, filepath.Join(s.dir, id)); err != nil {
-		return err
-	}
-	if err := s.opts.FS.SyncDir(s.dir); err != nil {
-		return errors.Join(err, s.removeDir(id))
-	}
-	s.putEntry(m)
-	return nil
+	return s.publish(m, staged)
 }
 
 func (s *Store) importSegment(path string, size int64, read ChunkReader, first Chunk) (err error) {

@@ -37,6 +37,26 @@ func TestImportedEntryHasTheSameRecordsAndExpiry(t *testing.T) {
 	}
 }
 
+func TestDeltasOfAnInventoryAddUpToAllEntries(t *testing.T) {
+	f := newFixture(t, 6)
+	var known Inventory
+	follow := func() (sent int) {
+		page := f.Inventory(InventoryRequest{Known: known.Version, AcceptsDelta: true})
+		known = page.After(known)
+		require.ElementsMatch(t, f.Inventory(InventoryRequest{}).Items, known.Items)
+		return len(page.Items)
+	}
+	first := f.keep(messages.RemovalFailback, 0, 2)
+	f.keep(messages.RemovalRollback, 2, 4)
+	require.Equal(t, 2, follow())
+	f.keep(messages.RemovalReversal, 4, 6)
+	require.Equal(t, 1, follow())
+	f.keep(messages.RemovalReversal, 6, 8)
+	require.Equal(t, 1, follow())
+	require.NoError(t, f.Drop("t", first, messages.Requester{}))
+	follow()
+}
+
 func TestInventoryIsSentOnlyAfterAChange(t *testing.T) {
 	f := newFixture(t, 2)
 	id := f.keep(messages.RemovalFailback, 0, 4)
