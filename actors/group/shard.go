@@ -57,7 +57,7 @@ func (s *groupShard) Receive(c actor.Context) {
 			s.Reply(m.Ticket, groups.ErrorResponse(m.Body, err))
 			return
 		}
-		s.applyEffects(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(), m.Body))
+		s.applyEffects(s.Core.Handle(s.NowMillis(), group.Ticket(m.Ticket), newMemberID(m.Body), m.Body))
 	case lifecycle.Stored[group.Write]:
 		for _, w := range m {
 			s.applyEffects(s.Core.Stored(s.NowMillis(), w.ID))
@@ -138,8 +138,11 @@ func encodeGroupWrites(queue []group.Write, millis int64) (n int, batches []byte
 	return n, batches, faultPointName(queue[0])
 }
 
-// newMemberID returns a random UUID.
-func newMemberID() string {
+// newMemberID returns a random UUID if a request may need one.
+func newMemberID(req groups.Request) string {
+	if _, isClamp := req.(groups.Clamp); isClamp { // every truncation sends two to every shard
+		return ""
+	}
 	b := messages.NewTopicID()
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:])
 }

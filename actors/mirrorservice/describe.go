@@ -127,15 +127,12 @@ func rateLog(
 	return p
 }
 
-// countUnsent returns the number of offsets in [from, to) that a target lacks, without the jumps near either end. Every
-// status calls it for every partition, so it reads little, and only where the feed and the mirror are working anyway.
+// countUnsent returns the number of offsets in [from, to) that a target lacks, without the jumps near either end.
 func (n *Node) countUnsent(tp messages.TopicPartition, from, to int64) int64 {
-	const readsMax = 12
-	r, err := n.config.Replicas.Get(tp)
-	if err != nil {
-		return to - from
+	if h := n.Partitions.Get(tp); h != nil {
+		return h.Distance(from, to)
 	}
-	return partition.FindJumps(r.Log(), from, to, readsMax).Distance(from, to)
+	return to - from
 }
 
 // State returns a partition's mirror state for use in error messages.

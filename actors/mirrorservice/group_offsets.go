@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"sync"
 	"time"
@@ -28,36 +27,24 @@ import (
 // node.
 const clampTimeout = 10 * time.Second
 
-// forgetEpochs durably removes the leader epochs from the committed offsets on a partition.
-func (n *Node) forgetEpochs(ctx context.Context, tp messages.TopicPartition) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
-	defer cancel()
-	return n.onShards(ctx, messages.ConsumerOffsetsTopic, func(node messages.NodeID, shards []int32) error {
-		q := &pb.ClampOffsets{
-			Topic:        tp.Topic,
-			Partition:    tp.Partition,
-			End:          math.MaxInt64,
-			Shards:       shards,
-			ForgetEpochs: true,
-		}
-		_, err := actors.ClampGroups.Call(ctx, n.config.Bus, node, q)
-		return err
-	})
-}
-
 // ClampOffsets durably lowers all committed offsets on a partition to at most endOffset, for every
 // group in this cluster. After a truncation, a group with a higher offset would skip the records
 // that replace the truncated ones.
 func (n *Node) ClampOffsets(ctx context.Context, tp messages.TopicPartition, endOffset int64) error {
+	return n.clamp(ctx, groups.Clamp{Topic: tp.Topic, Partition: tp.Partition, End: endOffset})
+}
+
+func (n *Node) clamp(ctx context.Context, c groups.Clamp) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout, messages.ErrTimedOut)
 	defer cancel()
 	clamp := func(stateTopic string, method bus.Method[*pb.ClampOffsets, *pb.Empty]) error {
 		return n.onShards(ctx, stateTopic, func(node messages.NodeID, shards []int32) error {
 			_, err := method.Call(ctx, n.config.Bus, node, &pb.ClampOffsets{
-				Topic:     tp.Topic,
-				Partition: tp.Partition,
-				End:       endOffset,
-				Shards:    shards,
+				Topic:        c.Topic,
+				Partition:    c.Partition,
+				End:          c.End,
+				ForgetEpochs: c.ForgetEpochs,
+				Shards:       shards,
 			})
 			return err
 		})

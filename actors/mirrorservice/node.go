@@ -120,7 +120,7 @@ func NewNode(ctx context.Context, cfg Config) *Node {
 		Decision: func(ctx context.Context, mirror, topic string, stoppedAt int64) (cut.Point, bool, error) {
 			return n.Points.Decision(ctx, mirror, topic, stoppedAt)
 		},
-		DiskParallel: cfg.DiskParallel, ClampOffsets: n.ClampOffsets, ForgetEpochs: n.forgetEpochs,
+		DiskParallel: cfg.DiskParallel, ClampOffsets: n.clamp,
 		Policy: n.retryPolicy, Random: cfg.Random, Convergence: n.newTruncatedReplicaCounter(),
 		Clock: cfg.Clock, Log: cfg.Log,
 		Replica: func(tp messages.TopicPartition) (partition.Replica, error) {

@@ -154,31 +154,6 @@ func describeEvent(e fetch.Event) string {
 	}
 }
 
-// withDiskSlot runs f within the node's limit on concurrent disk operations.
-func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
-	return withSlot(ctx, w.manager.diskSlots, f)
-}
-
-// truncationsMax limits how many starting partitions of a node truncate their logs at a time. Each truncation calls all
-// group coordinators, and holds up the journal for several fsyncs on every replica. Hundreds at once delay the
-// heartbeats until the nodes give up their leaderships. The limit also leaves disk slots for a failover.
-const truncationsMax = 8
-
-// withTruncationSlot is like withDiskSlot for the truncation of a starting partition.
-func (w worker) withTruncationSlot(ctx context.Context, f func() error) error {
-	return withSlot(ctx, w.manager.truncationSlots, func() error { return w.withDiskSlot(ctx, f) })
-}
-
-func withSlot(ctx context.Context, slots chan struct{}, f func() error) error {
-	select {
-	case slots <- struct{}{}:
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-	defer func() { <-slots }()
-	return f()
-}
-
 // setMode changes the replica's mode within the node's limit on concurrent disk operations.
 func (w worker) setMode(ctx context.Context, mode messages.Mode) error {
 	return w.withDiskSlot(ctx, func() error {

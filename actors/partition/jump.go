@@ -189,3 +189,28 @@ func FindJumps(log persistence.Log, from, to int64, readsMax int) jumps.Set {
 		return chunk.ReadAll()
 	})
 }
+
+// distance is the last result of [Handle.Distance], with what it depends on.
+type distance struct {
+	from, to, logStart, generation int64
+	offsets                        int64
+}
+
+// Distance returns the number of offsets in [from, to), without the jumps near either end. Every status calls it for
+// every partition, so it reads little, and nothing if the range is that of the last call.
+func (h *Handle) Distance(from, to int64) int64 {
+	const readsMax = 12
+	if to-from < jumps.Stride {
+		return to - from
+	}
+	state := h.replica.State()
+	d := distance{from: from, to: to, logStart: state.LogStart, generation: state.Generation}
+	if last := h.distance.Load(); last != nil {
+		if d.offsets = last.offsets; d == *last {
+			return d.offsets
+		}
+	}
+	d.offsets = FindJumps(h.replica.Log(), from, to, readsMax).Distance(from, to)
+	h.distance.Store(&d)
+	return d.offsets
+}

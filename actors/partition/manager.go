@@ -27,11 +27,9 @@ const replicaRetryDelay = 5 * time.Second
 
 // Config configures a [Manager]. Fields are required unless their comment explains the zero value.
 type Config struct {
-	// ClampOffsets lowers all committed group offsets on a partition to at most endOffset. If it
+	// ClampOffsets lowers all committed group offsets on a partition. If it
 	// is nil, truncations leave group offsets unchanged.
-	ClampOffsets func(ctx context.Context, tp messages.TopicPartition, endOffset int64) error
-	// ForgetEpochs removes the leader epochs from those offsets. It must be set if ClampOffsets is.
-	ForgetEpochs func(ctx context.Context, tp messages.TopicPartition) error
+	ClampOffsets func(context.Context, groups.Clamp) error
 	// SkipMarkers moves the groups whose offsets lie in a range to its end, and returns within seconds. If it is nil, a
 	// failover leaves group offsets unchanged.
 	SkipMarkers func(context.Context, groups.MarkerRange) error
@@ -75,7 +73,7 @@ type Manager struct {
 	handles         sync.Map               // messages.TopicPartition -> *Handle
 	image           atomic.Pointer[metadata.Image]
 	diskSlots       chan struct{}
-	truncationSlots chan struct{}
+	truncationSlots *truncationSlots
 	searching       chan struct{} // has an element while [Manager.Witnesses] runs
 	incarnations    atomic.Int64
 	workers         sync.WaitGroup
@@ -102,6 +100,7 @@ type Handle struct {
 
 	transactions transactionWatch
 	rewinds      rewindWatch
+	distance     atomic.Pointer[distance]
 	history      *history // guarded by Manager.searching
 }
 
@@ -141,7 +140,7 @@ func NewManager(ctx context.Context, config Config) *Manager {
 		config:          config,
 		principal:       fmt.Sprintf("User:node-%d", config.Node),
 		diskSlots:       make(chan struct{}, config.DiskParallel),
-		truncationSlots: make(chan struct{}, truncationsMax),
+		truncationSlots: newTruncationSlots(config.DiskParallel),
 		searching:       make(chan struct{}, 1),
 	}
 

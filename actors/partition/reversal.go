@@ -87,18 +87,15 @@ func (w worker) replaceLog(ctx context.Context, work uint32, r messages.TopicRev
 	restartAt := min(state.LogStart, shared.SourceStart)
 	invariant.Reached("partition.replaceLog.before")
 	var lost fetch.Truncation
-	err = w.withTruncationSlot(ctx, func() (err error) {
-		if from := max(shared.End, state.LogStart); from < state.End { // as after a promotion
-			lost, err = sink.Truncate(ctx, from, unsentRemoval(fed, from, shared.SourceEnd))
-		}
-		if err == nil && w.replica.State().End > restartAt {
-			_, err = sink.Truncate(ctx, restartAt, messages.Removal{
-				Reason: messages.RemovalReversal,
-				Detail: reversalDetail(r, refills),
-			})
-		}
-		return err
-	})
+	if from := max(shared.End, state.LogStart); from < state.End { // as after a promotion
+		lost, err = sink.truncateInTurn(ctx, from, unsentRemoval(fed, from, shared.SourceEnd))
+	}
+	if err == nil && w.replica.State().End > restartAt {
+		_, err = sink.truncateInTurn(ctx, restartAt, messages.Removal{
+			Reason: messages.RemovalReversal,
+			Detail: reversalDetail(r, refills),
+		})
+	}
 	if err != nil {
 		return failureInput(work, "truncate", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"kagami/fsm/rewind"
 	"kagami/messages"
 	"kagami/messages/batch"
+	"kagami/messages/groups"
 	"kagami/persistence"
 )
 
@@ -265,7 +266,7 @@ func (r *rollback) RestartAt(offset int64) error {
 // that read from this cluster, and they must not block the failover.
 func (r *rollback) clampOffsets(end int64) {
 	if clamp := r.manager.config.ClampOffsets; clamp != nil {
-		if err := clamp(r.ctx, r.tp, end); err != nil {
+		if err := clamp(r.ctx, groups.Clamp{Topic: r.tp.Topic, Partition: r.tp.Partition, End: end}); err != nil {
 			r.manager.config.Log.Warn("cannot lower group offsets for a rollback; "+
 				"groups that have read from this cluster may skip records",
 				zap.String(messages.FieldTopic, r.tp.Topic),

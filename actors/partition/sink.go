@@ -15,6 +15,7 @@ import (
 	"kagami/fsm"
 	"kagami/internal/config"
 	"kagami/messages"
+	"kagami/messages/groups"
 	"kagami/persistence"
 )
 
@@ -32,6 +33,8 @@ type replicaSink struct {
 	// updates the field, because the fetcher itself requested that change and must be able to go on
 	// appending.
 	generation atomic.Int64
+	// removalTook is how long the replica needed for the last removal, in nanoseconds.
+	removalTook atomic.Int64
 }
 
 var _ fetch.Sink = (*replicaSink)(nil)
@@ -199,7 +202,9 @@ func (s *replicaSink) clampAndRemove(
 		}
 	}
 
+	began := s.manager.config.Clock.Now()
 	truncation, err := remove()
+	s.removalTook.Store(int64(s.manager.config.Clock.Now().Sub(began)))
 	s.noteTruncation()
 	if end := s.replica.State().End; end < replaced.End {
 		// The replacement is set again, because a fetch may have found the former log caught up meanwhile.
@@ -210,7 +215,7 @@ func (s *replicaSink) clampAndRemove(
 		})
 	}
 
-	if shortens && err == nil {
+	if shortens && endOffset < state.End && err == nil {
 		if err := s.clampGroupOffsets(ctx, endOffset); err != nil {
 			s.manager.config.Log.Warn("cannot lower group offsets after a truncation; "+
 				"groups that committed during it may skip records",
@@ -241,13 +246,13 @@ func (s *replicaSink) clampGroupOffsets(ctx context.Context, endOffset int64) er
 			}
 		}
 	}()
-	// The records can return with other leader epochs, which a consumer would take for a truncation.
-	if s.lag.Snapshot().Progress.Replacement.Since != 0 {
-		if err := s.manager.config.ForgetEpochs(ctx, s.tp); err != nil {
-			return fmt.Errorf("remove the leader epochs from group offsets: %w", err)
-		}
-	}
-	return s.manager.config.ClampOffsets(ctx, s.tp, endOffset)
+	return s.manager.config.ClampOffsets(ctx, groups.Clamp{
+		Topic:     s.tp.Topic,
+		Partition: s.tp.Partition,
+		End:       endOffset,
+		// The records can return with other leader epochs, which a consumer would take for a truncation.
+		ForgetEpochs: s.lag.Snapshot().Progress.Replacement.Since != 0,
+	})
 }
 
 // RestartAt implements [fetch.SinkWriter].

@@ -14,6 +14,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/clock"
 	"kagami/messages"
+	"kagami/messages/groups"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
 )
@@ -96,7 +97,7 @@ func TestStopAbortsOffsetClamping(t *testing.T) {
 				_, err := s.AppendMirror(t.Context(), 0, sourceBatch(0, 3, false))
 				require.NoError(t, err)
 				s.manager.config.Clock = clock.Wall{}
-				s.manager.config.ClampOffsets = func(ctx context.Context, _ messages.TopicPartition, _ int64) error {
+				s.manager.config.ClampOffsets = func(ctx context.Context, _ groups.Clamp) error {
 					select {
 					case <-ctx.Done():
 						t.Error("clamping was aborted while the topic was still mirrored")

@@ -4,28 +4,40 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"kagami/internal/clock"
 )
 
-func TestWaitingTruncationsLeaveDiskSlotsForAStop(t *testing.T) {
+func TestTruncationsRunTogetherOnlyWhileTheyAreQuick(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const diskSlots = 2 * truncationsMax
+		const diskSlots = truncationsMax
 		w := worker{manager: &Manager{
 			diskSlots:       make(chan struct{}, diskSlots),
-			truncationSlots: make(chan struct{}, truncationsMax),
+			truncationSlots: newTruncationSlots(diskSlots),
 		}}
-		var running atomic.Int32
-		awaitCoordinator := func() error {
+		var running, duration atomic.Int64
+		truncate := func() error {
 			running.Add(1)
-			<-t.Context().Done()
-			return nil
+			defer running.Add(-1)
+			return clock.Wall{}.Sleep(t.Context(), time.Duration(duration.Load()))
 		}
-		for range diskSlots {
-			go func() { _ = w.withTruncationSlot(t.Context(), awaitCoordinator) }()
+		runningAfter := func(each time.Duration) int {
+			duration.Store(int64(each))
+			require.NoError(t, clock.Wall{}.Sleep(t.Context(), 20*each+time.Millisecond))
+			synctest.Wait()
+			return int(running.Load())
 		}
-		synctest.Wait()
-		require.EqualValues(t, truncationsMax, running.Load())
-		require.NoError(t, w.withDiskSlot(t.Context(), func() error { return nil }))
+		duration.Store(int64(2 * truncationTimeMax))
+		for range 100 * diskSlots {
+			go func() { _ = w.withTruncationSlot(t.Context(), &duration, truncate) }()
+		}
+
+		require.Equal(t, truncationsMin, runningAfter(2*truncationTimeMax))
+		require.Equal(t, diskSlots/2, runningAfter(truncationTimeMax))
+		require.Len(t, w.manager.diskSlots, diskSlots/2, "the other slots are left for a stop")
+		require.Equal(t, truncationsMin, runningAfter(2*truncationTimeMax))
 	})
 }

@@ -80,10 +80,7 @@ func (w worker) truncateToSource(ctx context.Context, work uint32, grant *remova
 
 	var truncation fetch.Truncation
 	if w.replica.State().End > plan.offset {
-		err = w.withTruncationSlot(ctx, func() error {
-			truncation, err = w.newSink(grant).Truncate(ctx, plan.offset, plan.why)
-			return err
-		})
+		truncation, err = w.newSink(grant).truncateInTurn(ctx, plan.offset, plan.why)
 	}
 	if err != nil {
 		return failureInput(work, "truncate", err)
