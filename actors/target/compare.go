@@ -18,8 +18,10 @@ const (
 	// comparisonsTime is how long one action begins further comparisons. It then returns what it has, so that those
 	// partitions advance and the others get a new view of the target.
 	comparisonsTime = 2 * time.Second
-	// probesKept is the number of batches that a [probeCache] holds.
+	// probesKept is the number of responses that a [probeCache] holds.
 	probesKept = 4
+	// probeBytes is how much it asks for. Small batches then share a request, and a large one arrives whole anyway.
+	probeBytes = 4 << 10
 )
 
 func (r *run) compare(ctx context.Context, a *feed.Compare) {
@@ -73,17 +75,28 @@ func hostLog(ctx context.Context, cluster *kraft.Cluster, r kraft.Range) (feed.H
 	return feed.HostLog{Start: r.Start, End: r.End, Read: cache.read}, r.Err
 }
 
-// probeCache remembers the last single batches that were read. The searches of a comparison keep returning to the same
-// few, near the end of the log.
+// probeCache remembers the last reads of single batches. The searches of a comparison keep returning to the same few.
 type probeCache struct {
 	fetch  func(offset int64, maxBytes int32) ([]byte, error)
 	probes []probe
 }
 
-// probe is the first batch that ends at or after each of the offsets [from, to].
+// probe has the batches from the first one that ends at or after an offset.
 type probe struct {
-	from, to int64
-	batch    []byte
+	offset  int64
+	batches []byte
+}
+
+// find returns the first batch that ends at or after an offset, or nil if p does not tell.
+func (p probe) find(offset int64) []byte {
+	from := p.offset
+	for h, b, rest, err := batch.Next(p.batches); err == nil; h, b, rest, err = batch.Next(rest) {
+		from = min(from, h.BaseOffset)
+		if from <= offset && offset <= h.LastOffset() {
+			return slices.Clone(b)
+		}
+	}
+	return nil
 }
 
 // read returns bytes that the caller may modify.
@@ -93,16 +106,17 @@ func (c *probeCache) read(offset int64, maxBytes int32) ([]byte, error) {
 	}
 
 	for _, p := range c.probes {
-		if p.from <= offset && offset <= p.to {
-			return slices.Clone(p.batch), nil
+		if b := p.find(offset); b != nil {
+			return b, nil
 		}
 	}
 
-	read, err := c.fetch(offset, maxBytes)
-	if h, first, _, invalid := batch.Next(read); err == nil && invalid == nil {
-		kept := c.probes[max(0, len(c.probes)+1-probesKept):]
-		latest := probe{from: min(offset, h.BaseOffset), to: h.LastOffset(), batch: slices.Clone(first)}
-		c.probes = slices.Concat(kept, []probe{latest})
+	read, err := c.fetch(offset, probeBytes)
+	latest := probe{offset: offset, batches: read}
+	b := latest.find(offset)
+	if err != nil || b == nil {
+		return read, err
 	}
-	return read, err
+	c.probes = append(c.probes[max(0, len(c.probes)+1-probesKept):], latest)
+	return b, nil
 }

@@ -25,6 +25,7 @@ const (
 type pace struct {
 	partitions atomic.Int64
 	activeAt   atomic.Int64 // Unix milliseconds
+	awaitsCopy atomic.Bool  // see [feed.Decision]; it counts as idle
 }
 
 func (p *pace) noteActivity(now time.Time) { p.activeAt.Store(now.UnixMilli()) }
@@ -46,7 +47,7 @@ func (p *pace) activeInterval() time.Duration {
 }
 
 func (p *pace) interval(now time.Time) time.Duration {
-	if now.Sub(time.UnixMilli(p.activeAt.Load())) < idleAfter {
+	if now.Sub(time.UnixMilli(p.activeAt.Load())) < idleAfter && !p.awaitsCopy.Load() {
 		return p.activeInterval()
 	}
 	idle := min(idleIntervalMax, time.Duration(p.partitions.Load())*idlePerPartition)

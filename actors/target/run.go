@@ -192,6 +192,7 @@ func (a *feedActor) decide(c actor.Context) {
 	in := r.input()
 	a.schedule(c, r.pace.interval(in.Now))
 	d, before := r.decide(in)
+	r.pace.awaitsCopy.Store(d.AwaitsCopy)
 	if !d.Steady {
 		r.pace.noteActivity(in.Now)
 	}

@@ -89,7 +89,9 @@ type Decision struct {
 	Serves bool
 	// Steady means that a target is merely being kept up to date, with no change in progress and no problem.
 	Steady bool
-	Status Status
+	// AwaitsCopy means that little can happen until this cluster has caught up with the topics to adopt.
+	AwaitsCopy bool
+	Status     Status
 }
 
 // Feed holds what is known about one target in memory. It is not safe for concurrent use.
@@ -184,6 +186,7 @@ func (f *Feed) Decide(in Input) Decision {
 	} else {
 		p.decideStanding()
 		d.Steady = !p.waiting && len(p.problems) == 0
+		d.AwaitsCopy = p.adoption.catchesUp && len(f.catchUp.behind) > 0
 		d.Status = reporter{p}.describe()
 	}
 	d.Actions = p.actions
