@@ -28,7 +28,7 @@ const clusterTimeout = 10 * time.Minute
 // partition is mirroring again. The source is a Kagami node, which creates partitions quickly.
 func (b *targets) measureKills(t *testing.T) {
 	n := e2e.EnvInt(t, "KAGAMI_BENCH_KILL_PARTITIONS", 1000)
-	c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, 3, nil))
+	c := startMirroringOn(b.ctx, t, newFailoverSource(b.ctx, t, n), startNodes(t, "", 3, nil))
 	for _, id := range c.nodes.IDs() {
 		l := c.killAndMeasure(b.ctx, t, id)
 		b.add(fmt.Sprintf("kill -9 of node %d until %d partitions fetch again, s", id, n), l.Fetching.Seconds(),

@@ -3,8 +3,12 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
+	"os"
+	"os/exec"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -44,13 +48,50 @@ func (b *targets) measureEstates(t *testing.T) {
 		t.Run(fmt.Sprint("floor-", topics), func(t *testing.T) { floor = b.measureFloor(t, estateTopics(topics)) })
 		for _, nodes := range envInts(t, "KAGAMI_BENCH_ESTATE_NODES", "1,3") {
 			t.Run(fmt.Sprintf("trip-%d-%d", topics, nodes), func(t *testing.T) {
-				e := b.startEstate(t, estateTopics(topics), nodes)
+				e := b.startEstate(t, estateTopics(topics), nodes, "")
 				e.trip()
 				e.compare(floor, earlier[nodes])
 				earlier[nodes] = e
 			})
 		}
 	}
+}
+
+// compareReversals times a reversal of the largest estate, with this version and with the baseline if there is one.
+func (b *targets) compareReversals(t *testing.T) {
+	topics := estateTopics(slices.Max(envInts(t, "KAGAMI_BENCH_ESTATE", "1000")))
+	measure := func(nodes int, program string) (e *estate, losses int) {
+		t.Run(fmt.Sprint("nodes-", nodes), func(t *testing.T) {
+			e = b.startEstate(t, topics, nodes, program)
+			e.kagami("target", "add", "--yes", "--target", e.c.bootstrap)
+			e.kagami("status", "--wait", "20m")
+			e.kagami("failover", "--yes")
+			e.writeEstate(t, e.c, topics)
+			losses = -e.countLostLeaderships()
+			e.step(stepReverse, e.a, "reverse", "--yes", "--target", e.a.bootstrap)
+			losses += e.countLostLeaderships()
+		})
+		require.False(t, t.Failed())
+		return e, losses
+	}
+	for _, nodes := range envInts(t, "KAGAMI_BENCH_ESTATE_NODES", "1,3") {
+		e, losses := measure(nodes, "")
+		b.add(e.name+"times that a node gave up its leaderships", float64(losses), atMost(0), "")
+		if baseline := os.Getenv("KAGAMI_BENCH_BASELINE"); baseline != "" {
+			old, oldLosses := measure(nodes, baseline)
+			b.add(e.name+stepReverse+", relative to the baseline",
+				e.took[stepReverse].Seconds()/old.took[stepReverse].Seconds(), noTarget,
+				fmt.Sprintf("its nodes gave up their leaderships at least %d times", oldLosses))
+		}
+	}
+}
+
+// countLostLeaderships counts log lines, of which a node writes at most one per minute.
+func (e *estate) countLostLeaderships() (count int) {
+	for _, node := range e.nodes.nodes {
+		count += strings.Count(node.Process().Log(), "this node stops leading")
+	}
+	return count
 }
 
 func estateTopics(count int) (topics []string) {
@@ -157,19 +198,24 @@ type estate struct {
 	*targets
 	t           *testing.T
 	name        string
+	program     string // empty for this version
 	topics      []string
 	a, c, nodes *system
 	took        map[string]time.Duration // by step
 }
 
-func (b *targets) startEstate(t *testing.T, topics []string, nodes int) *estate {
+// startEstate runs this version, unless program names another.
+func (b *targets) startEstate(t *testing.T, topics []string, nodes int, program string) *estate {
 	t.Helper()
 	e := &estate{
 		targets: b, t: t, topics: topics, took: map[string]time.Duration{},
 		name:  fmt.Sprintf("%d topics, Kagami with %d nodes: ", len(topics), nodes),
 		a:     startKafka(t, 1),
 		c:     startBrokersWith(t, kafka.Options{Brokers: 1, ClusterID: kafka.OtherClusterID}),
-		nodes: startKagami(t, nodes, nil),
+		nodes: startProgram(t, program, nodes, nil),
+	}
+	if e.program = program; program != "" {
+		e.name = "Baseline with " + e.name
 	}
 	b.fillEstate(t, e.a, topics)
 	source := map[string]*string{"bootstrap.servers": &e.a.bootstrap}
@@ -182,9 +228,11 @@ func (b *targets) startEstate(t *testing.T, topics []string, nodes int) *estate 
 func (e *estate) kagami(args ...string) {
 	e.t.Helper()
 	began := time.Now()
-	res, err := e2e.Run(e.ctx, "kagami", append(args, "--bootstrap-server", e.nodes.bootstrap, "--mirror", "m")...)
+	current, err := e2e.Program("kagami")
 	require.NoError(e.t, err)
-	require.Zero(e.t, res.Code, "%v: %s%s", args, res.Stdout, res.Stderr)
+	out, err := exec.CommandContext(e.ctx, cmp.Or(e.program, current),
+		append(args, "--bootstrap-server", e.nodes.bootstrap, "--mirror", "m")...).CombinedOutput()
+	require.NoError(e.t, err, "%v: %s", args, out)
 	e.t.Logf("kagami %v took %.1f s", args, time.Since(began).Seconds())
 }
 

@@ -41,23 +41,29 @@ func connect(t *testing.T, bootstrap string, replicas int, security ...kgo.Opt) 
 	return &system{bootstrap: bootstrap, security: security, side: side, replicas: replicas}
 }
 
-func startNodes(t *testing.T, count int, props map[string]string) *e2e.Cluster {
+func startNodes(t *testing.T, program string, count int, props map[string]string) *e2e.Cluster {
 	t.Helper()
 	return e2e.StartCluster(t, e2e.ClusterOptions{
-		Nodes: count, Properties: clusterProperties(props), Direct: true, DefaultTimers: true,
+		Program: program, Nodes: count, Properties: clusterProperties(props), Direct: true, DefaultTimers: true,
 	})
 }
 
 // startKagami starts count nodes, with default settings except for props.
 func startKagami(t *testing.T, count int, props map[string]string) *system {
 	t.Helper()
+	return startProgram(t, "", count, props)
+}
+
+// startProgram is startKagami for another build, unless program is empty.
+func startProgram(t *testing.T, program string, count int, props map[string]string) *system {
+	t.Helper()
 	var nodes []*e2e.Node
 	if count == 1 {
 		nodes = append(nodes, e2e.StartNode(t, e2e.NodeOptions{
-			Properties: clusterProperties(props), DefaultTimers: true,
+			Program: program, Properties: clusterProperties(props), DefaultTimers: true,
 		}))
 	} else {
-		nodes = allNodes(startNodes(t, count, props))
+		nodes = allNodes(startNodes(t, program, count, props))
 	}
 	return connect(t, nodes[0].Bootstrap(), min(count, 3)).measuring(nodes)
 }

@@ -26,7 +26,7 @@ import (
 const (
 	targetPartitions = 16
 	targetRows       = "defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind"
-	allRows          = targetRows + ",small,scale"
+	allRows          = targetRows + ",small,scale,estate-reversal"
 	backlogTopic     = "backlog"
 )
 
@@ -44,7 +44,8 @@ type targets struct {
 //
 //	KAGAMI_BENCH_ROWS             what to measure (defaults,tls,growth,steady,failover,produce,nosync,backlog,mirrormaker,
 //	                              latency,kill,wan,return,target,reverse,estate,share,rounds,consistent,rewind);
-//	                              "small" measures 100-byte records, "scale" 100,000 partitions, and "all" everything
+//	                              "small" measures 100-byte records, "scale" 100,000 partitions, "estate-reversal" only
+//	                              that step of "estate", and "all" everything
 //	KAGAMI_BENCH_KAFKA            0 skips Kafka and MirrorMaker 2, and mirrors from a Kagami node (1)
 //	KAGAMI_BENCH_MB               MiB per produce run, per return and over the simulated link (1024), and per reversal (2048)
 //	KAGAMI_BENCH_RUNS             runs after the warm-up (3, and 5 for "failover" and "rewind")
@@ -59,7 +60,7 @@ type targets struct {
 //	KAGAMI_BENCH_SCALE            topic counts of the row "scale", with 100 partitions each (100,1000)
 //	KAGAMI_BENCH_SCALE_NODES      node counts of the row "scale" (1)
 //	KAGAMI_BENCH_SCALE_MB         MiB of memory that those nodes share; the source gets 2 more for each topic (10240)
-//	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the row "failover"
+//	KAGAMI_BENCH_BASELINE         another kagami binary, which takes turns in the rows "failover" and "estate-reversal"
 func TestTargets(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 110*time.Minute)
 	defer cancel()
@@ -109,6 +110,9 @@ func TestTargets(t *testing.T) {
 	}
 	if b.withKafka && b.selected("estate") {
 		t.Run("estate", b.measureEstates)
+	}
+	if b.withKafka && b.selected("estate-reversal") {
+		t.Run("estate-reversal", b.compareReversals)
 	}
 	if b.withKafka && b.selected("share") {
 		t.Run("share", b.compareShareConsumers)
