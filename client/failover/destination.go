@@ -10,7 +10,6 @@ import (
 	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
-	"kagami/messages"
 )
 
 // thisCluster stands for the Kagami cluster where other clusters have their bootstrap servers.
@@ -37,22 +36,20 @@ type route struct {
 func planRoute(m client.MirrorStatus, to string, takes bool) (r route) {
 	allows := func(cluster string) bool { return to == "" || takes || client.ShareAddress(to, cluster) }
 	for _, t := range m.Topics {
-		ofReturn := m.Return != nil && slices.Contains(m.Return.Topics, t.Name)
 		p := positionOf(m, t)
 		writer := addressOf(m, p.State.Writes())
 		goal := addressOf(m, cycle.Destination(p, cycle.Stop))
-		if ofReturn {
+		if p.HasReturned() && m.Return != nil { // the guest may use another listener of the source
 			writer = m.Return.Address
 			goal = m.Return.Address
 		}
-		isSettled := ofReturn || p.State.Writes() == cycle.Source
 		list := &r.stay
 		switch {
-		case ofReturn && m.Return.Runs():
-			if !isFenced(m.Return.Phase, m.Return.Step) && allows(thisCluster) {
+		case p.IsReturning():
+			if p.State.Writes() == cycle.Kagami && allows(thisCluster) {
 				list = &r.arrived
 			}
-		case isSettled && client.ShareAddress(to, writer):
+		case (p.HasReturned() || p.State.Writes() == cycle.Source) && client.ShareAddress(to, writer):
 			list = &r.arrived
 		case allows(goal), m.Situation.Name == protection.StatusUnknown,
 			t.State == "" && !p.IsFollowing(): // it may have gone anywhere
@@ -91,11 +88,6 @@ func standbyOf(m client.MirrorStatus) string {
 		return m.Target.Address
 	}
 	return thisCluster
-}
-
-// isFenced reports whether a return makes this cluster reject writes to its topics.
-func isFenced(phase messages.TargetPhase, step messages.ReturnStep) bool {
-	return step == messages.ReturnReleasing || (step == messages.ReturnDraining && phase == messages.TargetFeeding)
 }
 
 // checkDestination limits the operation to the topics that it moves, and returns their status. If there are none, it

@@ -35,7 +35,7 @@ func TestTopicsMoveOnlyToTheNamedCluster(t *testing.T) {
 		require.Equal(t, want, planRoute(m, to, false), to)
 	}
 	require.Equal(t, all, planRoute(m, thisCluster, true))
-	m.Return.Step = messages.ReturnDraining
+	m.Topics[len(m.Topics)-1].State = cycle.SwitchingBack
 	require.Equal(t, list("returning"), planRoute(m, "", false).stay, "it is no longer writable here")
 }
 

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -177,6 +178,7 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 	if r, err = s.drain(ctx, r); err != nil {
 		return nil, err
 	}
+	idle := s.watch.last
 	r, writableAt, err := s.await(ctx, r)
 	if err != nil {
 		return nil, err
@@ -191,7 +193,40 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 		}
 		report.Topics[len(report.Topics)-1].Partitions++
 	}
-	return report, nil
+	return report, s.checkLateCommits(ctx, idle)
+}
+
+// checkLateCommits fails if groups have committed since the clients were found idle. No wait for their results is long
+// enough for every application. idle is empty if an earlier run has waited for the clients.
+func (s *returnSwitchover) checkLateCommits(ctx context.Context, idle sourceState) error {
+	if idle.ends == nil || s.quiet == 0 {
+		return nil
+	}
+	if _, err := s.findClients(ctx, idle.topics, &s.watch); err != nil {
+		return fmt.Errorf("the topics are writable, but the check for late offset commits failed: %w", err)
+	}
+	var late []string
+	for _, group := range s.watch.last.groupsChangedSince(idle) {
+		var earlier []string
+		for tp, offset := range idle.committed[group] {
+			if offset != s.watch.last.committed[group][tp] {
+				earlier = append(earlier, fmt.Sprintf("%s at %d", tp, offset))
+			}
+		}
+		slices.Sort(earlier)
+		late = append(late, fmt.Sprintf("group %s, which had %s", group, cmp.Or(messages.ShortList(earlier), "none")))
+	}
+	if len(late) == 0 {
+		return nil
+	}
+	return newError(
+		ErrSourceInUse,
+		late,
+		"the topics are writable, but groups committed offsets on Kagami just before "+
+			"it rejected writes:%s\nAn application that commits a job before it sends the result may skip that job. If one "+
+			"reports a rejected write, reset its group to the earlier offsets.",
+		bulletList(late),
+	)
 }
 
 // drain has the copy read back, and waits until that keeps up and the clients have stopped. r is the result of a plan.
@@ -283,7 +318,7 @@ func (s *returnSwitchover) await(
 			return r, writableAt, err
 		}
 		sentAt := s.clock.Now()
-		if writableAt.IsZero() && !isFenced(r.Phase, r.Step()) {
+		if writableAt.IsZero() && !r.IsFenced() {
 			writableAt = sentAt
 		}
 		isNew, failure := s.refresh(ctx, &r, action)
@@ -292,7 +327,7 @@ func (s *returnSwitchover) await(
 			return r, writableAt, failure
 		case r.Phase.Ended():
 			continue
-		case isNew && !isFenced(r.Phase, r.Step()):
+		case isNew && !r.IsFenced():
 			writableAt = sentAt
 		}
 		if isNew {
@@ -312,7 +347,7 @@ func explainReturnTimeout(r messages.TargetReport, cause, failure error) error {
 	case failure != nil:
 		return newError(ErrStopPending, waiting, "%w; the current state is unknown, and writes may be paused (%w). "+
 			"A switchover continues while Kagami runs, so repeat the command", cause, failure)
-	case !isFenced(r.Phase, r.Step()):
+	case !r.IsFenced():
 		return newError(ErrStopPending, waiting, "%w; the switchover continues on the cluster.%s\nKagami will reject "+
 			"writes as soon as the copy is verified. Repeat the command to keep waiting. To abort instead, run: %s",
 			cause, bulletList(waiting), abortCommand(r))
@@ -355,7 +390,7 @@ func describeReturn(r messages.TargetReport, failure error) Event {
 // sentence is about its result, which later commands may have changed.
 func DescribeWrites(t messages.Target) string {
 	isLocked := func(topic messages.TargetTopic) bool { return topic.Stage != messages.TargetReleased }
-	switch fenced := isFenced(t.Phase, t.Step()); {
+	switch fenced := t.IsFenced(); {
 	case !fenced && t.Phase.Ended():
 		return "The return left the topics writable on Kagami."
 	case !fenced:

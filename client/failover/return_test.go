@@ -29,6 +29,10 @@ func (s *scriptedReturn) findClients(_ context.Context, _ []string, watch *activ
 		readAt: time.Now(),
 		ends:   offsets{{Topic: "t"}: watch.last.ends[messages.TopicPartition{Topic: "t"}]},
 	}
+	state.committed = map[string]offsets{"g": {{Topic: "t"}: 7}}
+	if s.state == "committed" {
+		state.committed["g"][messages.TopicPartition{Topic: "t"}]++
+	}
 	if s.state == "used" {
 		state.ends[messages.TopicPartition{Topic: "t"}]++
 	}
@@ -61,7 +65,7 @@ func (s *scriptedReturn) Target(_ context.Context, req messages.TargetRequest) (
 	case "previous":
 		r.ID = "0"
 		r.Phase = messages.TargetFinished
-	case "finished":
+	case "finished", "committed":
 		r.Phase = messages.TargetFinished
 		r.Topics = []messages.TargetTopic{{Name: "t", Stage: messages.TargetReleased}}
 	}
@@ -83,6 +87,10 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 			"", new(int64(0)),
 		},
 		{states: "used", actions: "plan read-back status", wantErr: "waiting for:\n  a producer is writing to topic t"},
+		{
+			states: "ready ready ready committed", actions: "plan read-back plan switchover",
+			wantErr: "group g, which had t-0 at 7",
+		},
 		{states: "reading", actions: "plan read-back status", wantErr: "keeps copying"},
 		{states: "finished", actions: "plan"},
 		{states: "forbidden", wantErr: "may not move the topics"},

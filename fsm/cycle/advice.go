@@ -96,7 +96,7 @@ func (p Position) mayBeUndone() bool {
 }
 
 func (a *Advice) appliesTo(p Position) bool {
-	isMidway := p.Has(Undoing) || slices.Contains(returning, p.State)
+	isMidway := p.Has(Undoing) || p.IsReturning()
 	counts := !p.Has(Retired) || a.If.Has(Retired) || isMidway
 	return counts && a.admits(p)
 }

@@ -201,7 +201,7 @@ func (p Position) Confirm(isStopped bool) Position {
 // NeedsSource reports whether the topic keeps its mirror from exchanging the source and the target.
 func (p Position) NeedsSource() bool {
 	switch {
-	case slices.Contains(returning, p.State):
+	case p.IsReturning():
 		return true
 	case p.Has(Retired), p.hasMoved(), p.State == Elsewhere:
 		return false
@@ -214,10 +214,11 @@ func (p Position) NeedsSource() bool {
 // IsFollowing reports whether the topic takes its writes on the source, and is mirrored from there.
 func (p Position) IsFollowing() bool { return slices.Contains(following, p.State) }
 
+// IsReturning reports whether the topic is in a return.
+func (p Position) IsReturning() bool { return slices.Contains(returning, p.State) }
+
 // IsOnWayBack reports whether the topic is in a return, or waits to be mirrored again after one.
-func (p Position) IsOnWayBack() bool {
-	return slices.Contains(returning, p.State) || (p.HasReturned() && !p.Has(Retired))
-}
+func (p Position) IsOnWayBack() bool { return p.IsReturning() || (p.HasReturned() && !p.Has(Retired)) }
 
 // HasReturned reports whether a return has moved the topic away, and it is not mirrored again yet.
 func (p Position) HasReturned() bool { return p.State == Returned || p.State == Relocated }
@@ -228,7 +229,7 @@ func (p Position) hasMoved() bool { return p.State == OnTarget || p.State == Pro
 func (ps Positions) Relate() {
 	var shared Facts
 	for _, p := range ps {
-		shared |= SomeReturning.If(slices.Contains(returning, p.State))
+		shared |= SomeReturning.If(p.IsReturning())
 		shared |= SomeMoved.If(p.hasMoved() && !p.Has(Retired))
 		shared |= SomeBehind.If(p.NeedsSource())
 		shared |= SomeFollowing.If(p.IsFollowing())

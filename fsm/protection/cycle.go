@@ -132,9 +132,6 @@ func (a adviser) follow(s Situation, advice cycle.Advice, topics []string) Situa
 	}
 	s.Next = a.render(advice, advice.Next, topics)
 	s.Otherwise = a.render(advice, advice.Otherwise, topics)
-	if s.Name == SourceIsBack && advice.Otherwise.Command == cycle.Retire { // it would hide that both accept writes
-		s.Otherwise = nil
-	}
 	return s
 }
 
