@@ -234,9 +234,9 @@ target-faults:
 	  $(GO) test -vet=off -tags integration -count=1 -timeout 180m -v -run '^TestTarget(Seeds|IsAdministered|MigrationToKafka39|IsUpgradedWhileItIsFed)$$' ./test/e2e
 
 ## operator-seeds: SEEDS runs, from SEED on, in which an operator meets disasters and mistakes, and only follows the status.
-##                 Eight run at a time, with up to 13 Kafka brokers.
+##                 Eight run at a time, with up to 12 Kafka brokers.
 operator-seeds:
-	KAGAMI_OPERATOR_SEEDS=$(or $(SEEDS),32) KAGAMI_OPERATOR_SEED=$(or $(SEED),1) \
+	KAGAMI_OPERATOR_SEEDS=$(or $(SEEDS),34) KAGAMI_OPERATOR_SEED=$(or $(SEED),1) \
 	  $(GO) test -vet=off -tags integration -count=1 -parallel 8 -timeout 80m -v -run '^TestOperatorSeeds$$' ./test/e2e
 
 EXACTLY_ONCE_RUNS := streams=20,streams39=10,lag=5,pipeline=5,connect=5

@@ -7,7 +7,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"os"
 	"os/exec"
 	"slices"
 	"strings"
@@ -97,9 +96,7 @@ func (o *operator) logIn(line commandLine) (commandLine, commandLogin) {
 	}
 	o.logins++
 	login := commandLogin{operatorUsers[o.logins/3%len(operatorUsers)], fmt.Sprint("command-", o.logins)}
-	properties := fmt.Sprintf("client.id=%s\nsecurity.protocol=SASL_PLAINTEXT\nsasl.mechanism=PLAIN\n"+
-		"sasl.jaas.config=%s username=%q password=%[3]q;\n", login.clientID, plainLogin, login.user)
-	require.NoError(o.t, os.WriteFile(o.loginFile, []byte(properties), 0o600))
+	writeLogin(o.t, o.loginFile, login.user, "client.id="+login.clientID)
 	if !line.has("--command-config") { // the command that gives consent has it
 		secured += " --command-config " + o.loginFile
 	}
@@ -160,7 +157,7 @@ func (o *operator) execute(line commandLine, limit time.Duration) commandResult 
 
 // run executes a command, and notes its effect and the loss that it announces.
 func (o *operator) run(line commandLine, limit time.Duration) commandResult {
-	secured, login := o.logIn(line)
+	secured, login := o.logIn(o.withTargetLogin(line))
 	o.logf("%s$ %s", login.clientID, line)
 	result := o.execute(secured, limit)
 	switch {

@@ -11,6 +11,7 @@ import (
 
 	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
+	"kagami/test/kafka/proxy"
 )
 
 // incident is a disaster or a mistake. It strikes the mirror's present source, which is C on a part of the way home.
@@ -24,6 +25,7 @@ type incident struct {
 	needsWindow bool
 	// needsTransactions makes the applications use them, whatever the seed.
 	needsTransactions bool
+	startsWithACLs    bool // a seed that begins with it has them
 }
 
 func (i incident) appliesTo(mode standbyMode) bool { return i.only == "" || i.only == mode }
@@ -47,6 +49,7 @@ var incidents = []incident{
 	{name: "a topic during a return", cause: (*operator).createDuringReturn, canStrike: (*operator).isHome},
 	{name: "a new topic on B", cause: (*operator).recreateOnKagami, canStrike: (*operator).isHome, only: kagamiStandby},
 	{name: "an aborted return", cause: (*operator).startAfterAbort, canStrike: (*operator).isHome, only: kagamiStandby},
+	{name: "A is rebuilt", cause: (*operator).rebuildHome, canStrike: (*operator).isHome, startsWithACLs: true},
 }
 
 func allProtected(o *operator) bool { return everyService(o.live(), o.isProtected) }
@@ -144,6 +147,19 @@ func (o *operator) losePower() {
 		s.lastArrival().isUncomparable = true
 	}
 	o.revive(source)
+}
+
+// rebuildHome replaces A with an empty cluster, which has the users but no ACLs.
+func (o *operator) rebuildHome() {
+	o.survive()
+	for _, s := range o.services {
+		s.mark(time.Time{}, func(r *serviceRecord) { r.destroyed = r.destroyed || (r.givenUp && r.from == o.home) })
+		s.lastArrival().isUncomparable = true
+	}
+	require.NoError(o.t, o.home.kafka.setLinks(1, proxy.Open)) // the broker reaches its controller through them
+	require.NoError(o.t, o.home.kafka.Rebuild(o.ctx))
+	o.home.Admin.FindGroupCoordinators(o.ctx, "any") // creates __consumer_offsets
+	o.revive(o.home)
 }
 
 // loseNewSource kills C right after the reversal, when A still has the usable copy.

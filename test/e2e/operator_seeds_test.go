@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/test/kafka"
@@ -33,20 +34,37 @@ func TestOperatorSeeds(t *testing.T) {
 		t.Skip("set KAGAMI_OPERATOR_SEEDS, or run make operator-seeds")
 	}
 	first := EnvInt(t, "KAGAMI_OPERATOR_SEED", 1)
-	queues := map[standbyMode]chan int{kagamiStandby: make(chan int, seeds), kafkaStandby: make(chan int, seeds)}
-	for seed := first; seed < first+seeds; seed++ {
-		queues[openingOf(seed).mode] <- seed
-	}
 	// A seed mostly waits for timers, so several lanes run side by side, each with its own Kafka clusters.
-	for mode, lanes := range map[standbyMode]int{kagamiStandby: 3, kafkaStandby: 5} {
-		close(queues[mode])
-		for lane := range min(lanes, len(queues[mode])) {
-			t.Run(fmt.Sprint(mode, "-", lane), func(t *testing.T) {
+	for kind, lanes := range map[laneKind]int{
+		{kagamiStandby, false}: 2, {kagamiStandby, true}: 2, {kafkaStandby, false}: 2, {kafkaStandby, true}: 2,
+	} {
+		queue := make(chan int, seeds)
+		for seed := first; seed < first+seeds; seed++ {
+			if openingOf(seed).laneKind == kind {
+				queue <- seed
+			}
+		}
+		close(queue)
+		for lane := range min(lanes, len(queue)) {
+			t.Run(fmt.Sprint(kind, "-", lane), func(t *testing.T) {
 				t.Parallel()
-				runOperatorLane(t, mode, queues[mode])
+				runOperatorLane(t, kind, queue)
 			})
 		}
 	}
+}
+
+// laneKind says which clusters a seed needs.
+type laneKind struct {
+	mode     standbyMode
+	withACLs bool // the applications must log in, and need ACLs
+}
+
+func (k laneKind) String() string {
+	if k.withACLs {
+		return string(k.mode) + "-acls"
+	}
+	return string(k.mode)
 }
 
 // standbyMode says which cluster is the standby of A: Kagami, or the Kafka cluster C.
@@ -59,7 +77,7 @@ const (
 
 // opening is what the number of a seed fixes. Everything else is random.
 type opening struct {
-	mode             standbyMode
+	laneKind
 	first            incident
 	nodes            int // of Kagami
 	withTransactions bool
@@ -72,25 +90,26 @@ func openingOf(seed int) opening {
 		nodes = 3
 	}
 	withTransactions := seed%4 >= 2
+	withACLs := seed%5 < 2
 	var all []opening
 	for _, i := range incidents {
 		for _, mode := range []standbyMode{kafkaStandby, kagamiStandby} {
 			if i.appliesTo(mode) {
-				all = append(all, opening{mode, i, nodes, withTransactions})
+				all = append(all, opening{laneKind{mode, withACLs || i.startsWithACLs}, i, nodes, withTransactions})
 			}
 		}
 	}
 	return all[(seed+len(all)-1)%len(all)]
 }
 
-func runOperatorLane(t *testing.T, mode standbyMode, seeds <-chan int) {
+func runOperatorLane(t *testing.T, kind laneKind, seeds <-chan int) {
 	t.Helper()
 	var clusters []*site
 	for seed := range seeds {
 		if clusters == nil {
-			clusters = append(clusters, startKafkaSite(t, "A", ""))
-			if mode == kafkaStandby {
-				clusters = append(clusters, startKafkaSite(t, "C", kafka.OtherClusterID))
+			clusters = append(clusters, startKafkaSite(t, "A", "", kind.withACLs))
+			if kind.mode == kafkaStandby {
+				clusters = append(clusters, startKafkaSite(t, "C", kafka.OtherClusterID, kind.withACLs))
 			}
 		}
 		if t.Run(fmt.Sprint(seed), func(t *testing.T) { runOperatorSeed(t, seed, clusters) }) {
@@ -143,11 +162,12 @@ type site struct {
 	address string        // as Kagami and the operator know it
 	options []kgo.Opt     // of the applications, whose connections bypass the proxy
 	kafka   proxiedTarget // zero for B
+	login   string        // the file with which Kagami connects to it, or empty if it needs none
 	cutOff  bool          // Kagami and the operator cannot reach it
 	dead    bool          // nobody can
 }
 
-func startKafkaSite(t *testing.T, name, clusterID string) *site {
+func startKafkaSite(t *testing.T, name, clusterID string, withACLs bool) *site {
 	t.Helper()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
@@ -158,6 +178,9 @@ func startKafkaSite(t *testing.T, name, clusterID string) *site {
 		maps.Copy(all, settings(
 			"inter.broker.listener.name=BROKERS", "log.cleaner.backoff.ms=15000", "offsets.topic.num.partitions=1",
 		))
+		if withACLs {
+			requireLogins(all)
+		}
 	})
 	s := &site{address: c.links[1][0].Addr(), kafka: c}
 	s.options = []kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -166,7 +189,13 @@ func startKafkaSite(t *testing.T, name, clusterID string) *site {
 		}
 		return new(net.Dialer).DialContext(ctx, network, address)
 	})}
-	s.Side = connectSide(t, name, s.address, s.options...)
+	options := s.options
+	if withACLs {
+		options = append(slices.Clip(options), loginAs(adminUser))
+		s.login = filepath.Join(t.TempDir(), "site.properties")
+		writeLogin(t, s.login, adminUser, "bootstrap.servers="+s.address)
+	}
+	s.Side = connectSide(t, name, s.address, options...)
 	return s
 }
 
@@ -174,6 +203,11 @@ func startKafkaSite(t *testing.T, name, clusterID string) *site {
 func (s *site) empty(t *testing.T) {
 	t.Helper()
 	ctx := t.Context()
+	if s.login != "" {
+		_, err := s.Admin.DeleteACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).
+			Operations().Allow().AllowHosts().Deny().DenyHosts())
+		require.NoError(t, err)
+	}
 	testkit.Await(t, "an empty cluster "+s.Name, func() error {
 		topics, topicsErr := s.Admin.ListTopics(ctx)
 		groups, groupsErr := s.Admin.ListGroups(ctx)
@@ -190,18 +224,20 @@ func newOperator(t *testing.T, nodeCount int, random *rand.Rand, clusters []*sit
 	t.Helper()
 	ports, err := proc.Ports(nodeCount)
 	require.NoError(t, err)
-	var secured, users []string
+	var secured []string
 	for _, port := range ports {
 		secured = append(secured, proc.Addr(port))
 	}
-	for _, user := range operatorUsers {
-		users = append(users, fmt.Sprintf("user_%s=%[1]q", user))
+	properties := settings("sasl.enabled.mechanisms=PLAIN",
+		"listener.name.sasl_plaintext.plain.sasl.jaas.config="+acceptLogins(append(operatorUsers, applicationUser)...))
+	if clusters[0].login != "" {
+		properties["authorizer.class.name"] = standardAuthorizer
+		properties["super.users"] = "User:ANONYMOUS;User:" + strings.Join(operatorUsers, ";User:")
 	}
 	nodes := StartCluster(t, ClusterOptions{
 		Nodes: nodeCount, Direct: true, Alone: true,
-		Listeners: func(id int) []string { return []string{"SASL_PLAINTEXT://" + secured[id-1]} },
-		Properties: settings("sasl.enabled.mechanisms=PLAIN",
-			"listener.name.sasl_plaintext.plain.sasl.jaas.config="+plainLogin+" "+strings.Join(users, " ")+";"),
+		Listeners:  func(id int) []string { return []string{"SASL_PLAINTEXT://" + secured[id-1]} },
+		Properties: properties,
 	})
 	if ids := nodes.IDs(); len(ids) > 1 {
 		for _, id := range ids {
@@ -229,14 +265,15 @@ func (o *operator) protect(seed int, withWindow bool) {
 	for _, name := range []string{"orders", "payments", "visits"} {
 		o.addService(o.home, fmt.Sprint(name, seed))
 	}
-	o.mustRun("mirror create", "--source", o.home.address)
+	o.mustRun("mirror create", o.home.connection("--source", "--mirror-config")...)
 	if withWindow {
 		o.mustRun("mirror alter", "--set", "mirror.rewind.ms=3600000")
 	}
 	o.mustRun("mirror start", "--topics", ".*")
 	if o.standby != o.kagami {
 		o.mustRun("status", "--wait", testkit.Timeout.String())
-		o.mustRun("target add", "--target", o.standby.address)
+		add := o.command("target add", o.standby.connection("--target", "--target-config")...)
+		require.Zero(o.t, o.runWithConsent(add).code)
 	}
 	o.followUntil("protected topics", o.isHome)
 }

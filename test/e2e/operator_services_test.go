@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -83,6 +84,10 @@ func (o *operator) clientOf(c *site, opts ...kgo.Opt) *kgo.Client {
 	address := c.address
 	if c == o.kagami {
 		address = o.bootstrap()
+	}
+	if o.withACLs() {
+		address = strings.Replace(address, o.bootstrap(), o.secured, 1)
+		opts = append(opts, loginAs(applicationUser))
 	}
 	// The kit's frequent refreshes would keep a core busy during an outage.
 	own := []kgo.Opt{kgo.MetadataMinAge(servicePace), kgo.RecordPartitioner(kgo.ManualPartitioner())}
@@ -237,6 +242,7 @@ func (o *operator) addService(c *site, topic string) *service {
 	}
 	o.services = append(o.services, s)
 	o.t.Cleanup(func() { s.stop(false) })
+	o.grant(s)
 	o.createTopicOf(s)
 	return s
 }
