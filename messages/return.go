@@ -29,6 +29,9 @@ type Return struct {
 	Left bool `json:"left,omitempty"`
 	// LeftLocked lists the topics that still reject writes on the target after a removal, in order.
 	LeftLocked []string `json:"leftLocked,omitempty"`
+	// Delivered has the sorted [TargetCopy.Hash] of the items that operators have created on this cluster, and that the
+	// target of a finished return has too. They become the mirror's copies once it follows that cluster.
+	Delivered []int64 `json:"delivered,omitempty"`
 }
 
 // CommitFence names a kind of progress that groups store. Each fence includes the earlier ones.
@@ -155,6 +158,7 @@ type ReturnChange struct {
 	ReadBack, SwitchOver, Fence, Leave bool               `json:",omitempty"`
 	Commits                            CommitFence        `json:",omitempty"`
 	LeftLocked                         []string           `json:",omitempty"` // goes with Leave
+	Delivered                          []int64            `json:",omitempty"`
 	Holdings                           []PartitionHolding `json:",omitempty"`
 }
 
@@ -168,6 +172,9 @@ func (c ReturnChange) ApplyTo(t Target) Target {
 	if c.Leave {
 		r.Left = true
 		r.LeftLocked = c.LeftLocked
+	}
+	if c.Delivered != nil {
+		r.Delivered = c.Delivered
 	}
 	t.Return = &r
 	return t

@@ -243,3 +243,26 @@ func TestMirrorFollowsTheNewClusterOfAReturnOnceNothingDependsOnItsSource(t *tes
 	require.Equal(t, cycle.Mirrored, position.State)
 	require.False(t, position.Has(cycle.Reversed), "the former source is not to become a target")
 }
+
+func TestWhatAReturnHasDeliveredFollowsTheSourceAfterwards(t *testing.T) {
+	grant := func(user string) messages.ACL {
+		return messages.ACL{
+			Type: messages.ACLTopic, Pattern: messages.ACLLiteral, Name: "a", Principal: "User:" + user, Host: "*",
+			Operation: messages.ACLRead, Permission: messages.ACLAllow,
+		}
+	}
+	f := failedOver(t)
+	f.mustRun(messages.CreateACLs{Entries: []messages.ACL{grant("delivered"), grant("withheld")}})
+	f.mustRun(f.startOfReturn("a"))
+	f.advanceReturn("fence RELEASING")
+	finish := f.changeOfReturn("FINISHED")
+	finish.Return = &messages.ReturnChange{Delivered: []int64{messages.TargetCopy{ACL: grant("delivered")}.Hash()}}
+	f.mustRun(finish)
+	require.False(t, f.img.ACL(grant("delivered")).IsCopied(), "the mirror may still have another source")
+
+	f.mustRun(messages.MirrorReturned{
+		Mirror: "m", ReturnID: "back", Topics: []string{"a"}, Source: map[string]string{"bootstrap.servers": "a:1"},
+	})
+	require.Equal(t, []string{"m"}, f.img.ACL(grant("delivered")).Mirrors)
+	require.False(t, f.img.ACL(grant("withheld")).IsCopied())
+}

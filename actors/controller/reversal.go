@@ -170,7 +170,30 @@ func (p *reversalPlanner) mirrorReturned(c messages.MirrorReturned) error {
 		desired.set(name, messages.DesiredActive)
 	}
 	forgetMoved(p.draft, c.Mirror, c.Topics)
+	p.ownDelivered(m, returned.Return.Delivered)
 	return p.storePatterns(m, m.Patterns().Restart(c.Topics))
+}
+
+// ownDelivered makes a mirror the owner of the operators' items that its return has brought to its source, as far as it
+// copies such items. They would otherwise outlive a revocation there, and the next return would restore them.
+func (p *reversalPlanner) ownDelivered(m *metadata.Mirror, delivered []int64) {
+	isDelivered := func(item messages.TargetCopy) bool {
+		_, found := slices.BinarySearch(delivered, item.Hash())
+		return found
+	}
+	configs := config.MirrorValues(m.Configs)
+	rules, _ := config.CompileACLRules(configs.List(config.MirrorACLInclude)) // they have been validated
+	for _, acl := range p.img.ACLs() {
+		if !acl.IsCopied() && isDelivered(messages.TargetCopy{ACL: acl.ACL}) && rules.Match(acl.ACL) {
+			setACLOwners(p.draft, &acl, []string{m.Name})
+		}
+	}
+	for _, s := range slices.SortedFunc(maps.Keys(metadata.ClientSettings(p.img)), messages.Setting.Compare) {
+		isCopied := s.Kind != messages.SettingQuota || configs.Bool(config.MirrorQuotasImport)
+		if isCopied && len(p.img.Owners(s).Mirrors) == 0 && isDelivered(messages.TargetCopy{Setting: s}) {
+			p.addRecords(metadata.OwnersRecord(s, metadata.Ownership{Mirrors: []string{m.Name}}))
+		}
+	}
 }
 
 // followReturn makes the target of a return the mirror's source. The former source is given up, so no advice leads back

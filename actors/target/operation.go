@@ -3,6 +3,7 @@ package target
 // This file resolves a request to one operation of package cycle, and refuses the fields that it would ignore.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -117,9 +118,11 @@ func (s *Service) optionsInEffect(image *metadata.Image, req messages.TargetRequ
 
 	configs, _ := metadata.OpenConfigs(s.node.Secrets, messages.ResourceClusterMirror, m.Name, m.Configs)
 	isNew := func(pattern string) bool { return !slices.Contains(m.Patterns().Exclude, pattern) }
+	source := connectionOf(req.Reverse.SourceConfig)
+	source[config.BootstrapServers] = cmp.Or(source[config.BootstrapServers], configs[config.BootstrapServers])
 	return slices.Concat(options,
 		cycle.OptionExclude.If(!slices.ContainsFunc(req.Reverse.Exclude, isNew)),
-		cycle.OptionMirrorConfig.If(maps.Equal(connectionOf(req.Reverse.SourceConfig), connectionOf(configs))),
+		cycle.OptionMirrorConfig.If(maps.Equal(source, connectionOf(configs))),
 		cycle.OptionNoTarget.If(!standing.Feeds()),
 	)
 }

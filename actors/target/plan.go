@@ -330,7 +330,6 @@ func (p *planner) checkAccess(ctx context.Context, topics []string) error {
 		access.Copies[c.TargetCopy] = c.State
 	}
 	p.surveyAccess(access, access.Plan(), tenantTopics(p.image, view, reader.target))
-	p.Survey.Access.OwnGrants = access.OwnGrants()
 	p.Survey.Access.OwnDenials = describeACLs(access.OwnDenials())
 	return nil
 }
@@ -346,6 +345,7 @@ func (p *planner) surveyAccess(access feed.Access, changes feed.AccessPlan, ownT
 		HasCopies:        len(access.Source.ACLs)+len(access.Source.Settings) > 0,
 		CreatesACLs:      len(changes.Create) > 0,
 		Findings:         changes.Findings,
+		OwnGrants:        changes.OwnGrants,
 	}
 	for _, w := range changes.Withheld {
 		withheld := plan.Withheld{Item: w.TargetCopy.String(), Reason: w.Reason}

@@ -71,7 +71,7 @@ func localAccess(image *metadata.Image, t *metadata.Target, hasAuthorizer bool) 
 
 	a.Source.Settings = fetch.Settings{}
 	a.Local.Settings = fetch.Settings{}
-	for setting, value := range settingsOf(image) {
+	for setting, value := range metadata.ClientSettings(image) {
 		switch owners := image.Owners(setting).Mirrors; {
 		case image.HasSource(owners, source):
 			a.Source.Settings[setting] = value
@@ -80,22 +80,6 @@ func localAccess(image *metadata.Image, t *metadata.Target, hasAuthorizer bool) 
 		}
 	}
 	return a
-}
-
-// settingsOf returns all quotas and group configs of this cluster.
-func settingsOf(image *metadata.Image) fetch.Settings {
-	all := fetch.Settings{}
-	for _, quota := range image.Quotas() {
-		for key, limit := range quota.Limits {
-			all[messages.QuotaSetting(quota.Entity, key)] = messages.SettingValue{Limit: limit}
-		}
-	}
-	for group, configs := range image.GroupConfigs() {
-		for key, value := range configs {
-			all[messages.GroupSetting(group, key)] = messages.SettingValue{Text: value}
-		}
-	}
-	return all
 }
 
 // checkReturnedAccess adds what the switchover would change in the target's ACLs and quotas to the survey.
@@ -115,7 +99,6 @@ func (p *planner) checkReturnedAccess(ctx context.Context) error {
 	p.surveyAccess(access.Access, changes.AccessPlan, tenantTopics(p.image, view, t))
 	found := &p.Survey.Access
 	found.Enforced = found.Enforced && len(t.Adopted) == 0
-	found.OwnGrants = changes.OwnGrants
 	found.OwnDenials = describeACLs(changes.OwnDenials)
 	found.Created = describeACLs(changes.Create)
 	found.Deleted = describeACLs(changes.Delete)
@@ -159,7 +142,7 @@ func (r *run) compareClusters(ctx context.Context) ([]protection.Finding, error)
 		return nil, err
 	}
 
-	c.findings = slices.Concat(changes.DescribeFences(r.stored().Address), changes.Findings,
+	c.findings = slices.Concat(changes.DescribeFences(r.stored().Address), changes.Status(),
 		r.compareReturningUsers(ctx))
 	r.observe(func(o *observations) {
 		if !c.began.Before(o.compared.began) {
@@ -209,6 +192,7 @@ func (r *run) copyAccess(ctx context.Context, a *feed.CopyAccess) error {
 			"kept the applications away from Kagami: "+messages.ShortList(describeACLs(denials)))
 	}
 	if err == nil {
+		a.Delivered = changes.Delivered
 		return nil
 	}
 

@@ -62,9 +62,39 @@ type AccessPlan struct {
 	// Create and Delete are ordered so that no intermediate state allows more than the initial or the final one.
 	Create, Delete []messages.ACL
 	Settings       map[messages.Setting]*messages.SettingValue
-	Findings       []protection.Finding
+	// Findings lacks the notes about the next two fields, which a plan lists in its own way. See [AccessPlan.Status].
+	Findings []protection.Finding
 	// Withheld lists the source's ACLs, quotas and group configs that are deliberately not copied.
-	Withheld []Withheld
+	Withheld  []Withheld
+	OwnGrants []string // see [Access.OwnGrants]
+}
+
+// Status returns all findings.
+func (p AccessPlan) Status() []protection.Finding {
+	var unneeded []string
+	for _, w := range p.Withheld {
+		if !w.isNeeded {
+			unneeded = append(unneeded, w.String())
+		}
+	}
+	const text = "these ACLs, quotas and group configs are not copied, because they would affect other users " +
+		"of the target"
+	return slices.Concat(p.Findings, describeItems(false, text, "", unneeded),
+		describeItems(false, plan.OwnGrantsText, "", p.OwnGrants))
+}
+
+// describeItems returns no finding without items.
+func describeItems(risk bool, text, fix string, items []string) []protection.Finding {
+	if len(items) == 0 {
+		return nil
+	}
+	return []protection.Finding{{
+		Kind:        protection.KindTargetAccess,
+		Risk:        risk,
+		Text:        text + ": " + messages.ShortList(items),
+		GenericText: text,
+		Fix:         fix,
+	}}
 }
 
 // Plan returns the changes that give the target the access that its fed topics need. It changes and deletes only what
@@ -201,25 +231,15 @@ func (c *reconciliation) change(item messages.TargetCopy, value *messages.Settin
 
 func (c *reconciliation) describe() {
 	add := func(risk bool, text, fix string, items []string) {
-		if len(items) > 0 {
-			c.plan.Findings = append(c.plan.Findings, protection.Finding{
-				Kind:        protection.KindTargetAccess,
-				Risk:        risk,
-				Text:        text + ": " + messages.ShortList(items),
-				GenericText: text,
-				Fix:         fix,
-			})
-		}
-
+		c.plan.Findings = append(c.plan.Findings, describeItems(risk, text, fix, items)...)
 	}
-	var needed, others []string
-	c.plan.Withheld = c.want.withheld
+	var needed []string
 	for _, w := range c.want.withheld {
-		if c.isNeeded(w) {
+		w.isNeeded = c.isNeeded(w)
+		if w.isNeeded {
 			needed = append(needed, w.String())
-		} else {
-			others = append(others, w.String())
 		}
+		c.plan.Withheld = append(c.plan.Withheld, w)
 	}
 
 	fix := "Grant the applications what they need on the target with kafka-acls.sh."
@@ -234,14 +254,13 @@ func (c *reconciliation) describe() {
 	add(true, "the target lacks ACLs of the source, which were deleted there or concern applications that run there; "+
 		"they are not restored",
 		"Create them on the target if the applications need them, and otherwise delete them on the source.", c.missing)
-	add(false, "these ACLs, quotas and group configs are not copied, because they would affect other users "+
-		"of the target", "", others)
 	add(false, "the source has revoked ACLs that stay on the target, because applications run there; "+
 		"delete them there unless they need them", "", c.revoked)
 
 	if c.Adds {
-		add(false, plan.OwnGrantsText, "", c.OwnGrants())
-		add(false, plan.OwnSettingsText, "", c.differing)
+		c.plan.OwnGrants = c.OwnGrants()
+		add(false, "the target keeps its own values for these quotas and group configs; delete them there to "+
+			"have them copied", "", c.differing)
 	}
 	if c.NoAuthorizer && len(c.Source.ACLs) > 0 {
 		c.plan.Findings = append(c.plan.Findings, protection.Finding{

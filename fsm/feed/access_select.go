@@ -25,7 +25,8 @@ var changingOperations = []messages.ACLOperation{
 // Withheld is an ACL, quota or group config of the source that is not copied to the target.
 type Withheld struct {
 	messages.TargetCopy
-	Reason string // a clause
+	Reason   string // a clause
+	isNeeded bool   // the target would refuse an application without it
 }
 
 type selection struct {
@@ -131,7 +132,7 @@ func (s *selection) withhold(item messages.TargetCopy, reason string) {
 	if isOwnACL || isOwnSetting {
 		return // the operator has already created it on the target
 	}
-	s.withheld = append(s.withheld, Withheld{item, reason})
+	s.withheld = append(s.withheld, Withheld{TargetCopy: item, Reason: reason})
 }
 
 // narrow returns the ACLs that replace one of the source's ACLs on the target. For example, a topic pattern becomes one

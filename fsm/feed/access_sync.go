@@ -109,14 +109,14 @@ func (s *accessSync) carryOut(work *agenda, plan AccessPlan) {
 		a := &Store{Change: messages.ChangeTarget{Copies: plan.States[:min(len(plan.States), copiesAtOnce)]}}
 		work.start(laneAccess, a, func(time.Time) {
 			if a.Err != nil {
-				s.end(a.Err, plan.Findings)
+				s.end(a.Err, plan.Status())
 			}
 		})
 	case len(plan.Create)+len(plan.Delete)+len(plan.Settings) > 0:
 		a := &ChangeAccess{Create: plan.Create, Delete: plan.Delete, Settings: plan.Settings}
 		work.start(laneAccess, a, func(now time.Time) {
 			s.noteChange(a)
-			s.end(a.Err, plan.Findings)
+			s.end(a.Err, plan.Status())
 			// Sync again soon to confirm the copies. A later deletion on the target can then be told from a failed
 			// creation.
 			if a.Err == nil {
@@ -124,7 +124,7 @@ func (s *accessSync) carryOut(work *agenda, plan AccessPlan) {
 			}
 		})
 	default:
-		s.end(nil, plan.Findings)
+		s.end(nil, plan.Status())
 	}
 }
 

@@ -58,7 +58,7 @@ func (a *Access) sync() []protection.Finding {
 	for {
 		plan := a.Plan()
 		if len(plan.States)+len(plan.Create)+len(plan.Delete)+len(plan.Settings) == 0 {
-			return plan.Findings
+			return plan.Status()
 		}
 		for _, c := range plan.States {
 			a.Copies[c.TargetCopy] = c.State

@@ -305,7 +305,8 @@ type CopyGroups struct {
 
 // CopyAccess carries out the result of [ReturnAccess.Plan] on the target.
 type CopyAccess struct {
-	Notes []string // for the operator
+	Notes     []string // for the operator
+	Delivered []int64  // see [messages.Return]
 	Outcome
 }
 

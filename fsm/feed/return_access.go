@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 
-	"kagami/fsm/plan"
 	"kagami/fsm/protection"
 	"kagami/internal/escape"
 	"kagami/internal/roles"
@@ -34,9 +33,9 @@ type ReturnAccess struct {
 // ReturnAccessPlan is the result of [ReturnAccess.Plan]. Its States are not needed.
 type ReturnAccessPlan struct {
 	AccessPlan
-	OwnGrants  []string       // see [Access.OwnGrants]
 	OwnDenials []messages.ACL // see [Access.OwnDenials]
 	LeavesOpen bool           // some ACLs are withheld, because the target allows everyone to use their resources
+	Delivered  []int64        // see [messages.Return]
 }
 
 // Plan returns the changes. It deletes only what an operator has deleted here, and never a DENY ACL.
@@ -62,7 +61,7 @@ func (r ReturnAccess) Plan() ReturnAccessPlan {
 
 	revoked := r.revokedGrants(a.Source.ACLs)
 	a.Copies = r.adopt(a, revoked)
-	result := ReturnAccessPlan{AccessPlan: a.Plan(), OwnGrants: a.OwnGrants(), OwnDenials: a.OwnDenials()}
+	result := ReturnAccessPlan{AccessPlan: a.Plan(), OwnDenials: a.OwnDenials()}
 	result.Delete = slices.DeleteFunc(result.Delete, func(acl messages.ACL) bool {
 		return !slices.Contains(revoked, acl)
 	})
@@ -72,11 +71,29 @@ func (r ReturnAccess) Plan() ReturnAccessPlan {
 	})
 	if !r.hasCopyOfACLs() {
 		result.OwnGrants = nil
-		result.Findings = slices.DeleteFunc(result.Findings, func(f protection.Finding) bool {
-			return f.GenericText == plan.OwnGrantsText
-		})
 	}
+	result.Delivered = r.delivered(a.Source, result.AccessPlan)
 	return result
+}
+
+// delivered returns [ReturnAccessPlan].Delivered. taking has the items that take part.
+func (r ReturnAccess) delivered(taking Grants, changes AccessPlan) (hashes []int64) {
+	after := r.There.copies()
+	maps.Copy(after, Grants{ACLs: changes.Create}.copies())
+	for setting, value := range changes.Settings {
+		if value != nil {
+			after[messages.TargetCopy{Setting: setting}] = *value
+		}
+	}
+	local := r.Local.copies()
+	for item, value := range taking.copies() {
+		_, isLocal := local[item]
+		if there, has := after[item]; isLocal && has && there.Equal(value) {
+			hashes = append(hashes, item.Hash())
+		}
+	}
+	slices.Sort(hashes)
+	return hashes
 }
 
 // isDeniedAlready reports whether acl was narrowed from a DENY ACL that the target has itself.

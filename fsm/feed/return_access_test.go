@@ -139,6 +139,11 @@ func TestACLsFollowTheWritesInAReturn(t *testing.T) {
 			require.Equal(t, row.risk, hasRisk(plan.Findings), plan.Findings)
 			require.Equal(t, name == "open target", plan.LeavesOpen)
 			require.Empty(t, plan.OwnDenials)
+			for _, acl := range slices.Concat(r.Local.ACLs, plan.Create) {
+				isDelivered := slices.Contains(plan.Delivered, messages.TargetCopy{ACL: acl}.Hash())
+				isWholeAndNew := slices.Contains(r.Local.ACLs, acl) && slices.Contains(plan.Create, acl)
+				require.True(t, isDelivered == isWholeAndNew || slices.Contains(r.There.ACLs, acl), acl)
+			}
 
 			// A repetition, as after a lost response, must not undo anything.
 			r.There.ACLs = slices.DeleteFunc(slices.Concat(r.There.ACLs, plan.Create), func(acl messages.ACL) bool {

@@ -31,7 +31,8 @@ func (p *returnPass) finishReturn() {
 	case r.access != nil && !p.Stored.Feeds():
 		p.store(messages.ChangeTarget{Phase: messages.TargetRemoved, Notes: r.access.Notes})
 	case r.access != nil && r.access.Err == nil:
-		p.store(messages.ChangeTarget{Phase: messages.TargetFinished, Notes: r.access.Notes})
+		change := &messages.ReturnChange{Delivered: r.access.Delivered}
+		p.store(messages.ChangeTarget{Phase: messages.TargetFinished, Notes: r.access.Notes, Return: change})
 	case p.isFree(laneAccess):
 		a := &CopyAccess{}
 		p.start(laneAccess, a, func(time.Time) { r.access = a })

@@ -77,10 +77,6 @@ func (j *judge) groups() {
 	}
 }
 
-// OwnSettingsText precedes the quotas and group configs that are not copied, because the target has other values.
-const OwnSettingsText = "the target keeps its own values for these quotas and group configs; delete them there to " +
-	"have them copied"
-
 // OwnGrantsText precedes the ACLs in [Access].OwnGrants.
 const OwnGrantsText = "the target lets users read or write adopted topics who may not where the applications " +
 	"run; delete these ACLs there unless they are needed"
@@ -102,7 +98,7 @@ type Access struct {
 	HasCopies   bool // the source has ACLs or quotas
 	CreatesACLs bool
 	Withheld    []Withheld
-	// Findings has what the status would say about the copies.
+	// Findings has what else the status would say about the copies.
 	Findings []protection.Finding
 
 	// The remaining fields apply to a return.
@@ -150,10 +146,9 @@ func (j *judge) access() {
 	}
 
 	for _, f := range a.Findings {
-		isListed := f.GenericText == OwnGrantsText || (len(a.Withheld) > 0 && f.GenericText != OwnSettingsText)
 		if f.Risk {
 			j.addf(KindAccessMissing, "%s", f.Text)
-		} else if !isListed {
+		} else {
 			j.addf(KindAccessDiffers, "%s", f.Text)
 		}
 	}

@@ -86,6 +86,13 @@ func TestReturnGivesARebuiltClusterTheAccessOfItsApplications(t *testing.T) {
 		return slices.Contains(onKagami, later.String())
 	}, "the mirror copies ACLs again")
 	require.Subset(t, onKagami, sortedStrings([]aclBinding{reads, joins, writes}))
+
+	// The ACL that was created on Kagami now follows the source too.
+	require.NoError(t, deleteACL(fix.ctx, fix.a, writes))
+	testkit.Eventually(t, func() bool {
+		onKagami, err = listACLs(fix.ctx, fix.b)
+		return err == nil && !slices.Contains(onKagami, writes.String())
+	}, "the revocation reaches Kagami")
 }
 
 // awaitACLs waits until a cluster has exactly the given ACLs.
