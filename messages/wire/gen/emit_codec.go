@@ -18,24 +18,13 @@ func taggedFields(fields []*field) []*field {
 }
 
 func (e *emitter) emitStructEncoder(name string, fields []*field) {
-	vname := "v"
-	if !e.usesVersion(fields) {
-		vname = "_"
-	}
-	e.linef("func (m *%s) append(dst []byte, %s int16) []byte {", name, vname)
+	e.linef("func (m *%s) append(dst []byte, %s int16) []byte {", name, e.versionParameter(fields))
 	for _, f := range fields {
 		if f.Tag == nil {
 			e.emitVersionGuard(f, func() { e.appendField(f, "dst") })
 		}
 	}
-	if !e.m.flexible.empty() {
-		open := ""
-		end := ""
-		if e.flexibleExpr() != "true" {
-			open = "if " + e.flexibleExpr() + " {"
-			end = "}"
-		}
-		e.linef("%s", open)
+	e.emitFlexibleGuard(func() {
 		if ts := taggedFields(fields); len(ts) == 0 {
 			e.linef("dst = appendUnknownTags(dst, &m.UnknownTags)")
 		} else {
@@ -49,25 +38,39 @@ func (e *emitter) emitStructEncoder(name string, fields []*field) {
 			}
 			e.linef("dst = t.append(dst, &m.UnknownTags)")
 		}
-		e.linef("%s", end)
-	}
+	})
 	e.linef("return dst\n}\n")
 }
 
-// usesVersion reports whether the generated encoder and decoder of a struct with the given fields
-// refer to the message version.
-func (e *emitter) usesVersion(fields []*field) bool {
-	if f := e.flexibleExpr(); f != "true" && f != "false" && (len(fields) > 0 || !e.m.flexible.empty()) {
-		return true
+// emitFlexibleGuard calls body to emit code that applies only to the flexible versions, if there are any.
+func (e *emitter) emitFlexibleGuard(body func()) {
+	switch flex := e.flexibleExpr(); flex {
+	case "false":
+	case "true":
+		e.linef("")
+		body()
+		e.linef("")
+	default:
+		e.linef("if %s {", flex)
+		body()
+		e.linef("}")
+	}
+}
+
+// versionParameter returns the name of the message version in the generated encoder and decoder of a struct with the
+// given fields. It is "_" if they do not refer to it.
+func (e *emitter) versionParameter(fields []*field) string {
+	if f := e.flexibleExpr(); f != "true" && f != "false" {
+		return "v"
 	}
 	for _, f := range fields {
 		inSomeVersions := f.vers.overlaps(e.m.valid) && !f.vers.covers(e.m.valid)
 		nullableInSomeVersions := !f.nullable.empty() && !f.nullable.covers(e.m.valid)
 		if f.isStruct || inSomeVersions || nullableInSomeVersions {
-			return true
+			return "v"
 		}
 	}
-	return false
+	return "_"
 }
 
 func notDefaultExpr(f *field) string {
@@ -145,24 +148,13 @@ func (e *emitter) appendValue(f *field, dst, n, null string) {
 }
 
 func (e *emitter) emitStructDecoder(name string, fields []*field) {
-	vname := "v"
-	if !e.usesVersion(fields) {
-		vname = "_"
-	}
-	e.linef("func (m *%s) read(r *reader, %s int16) {", name, vname)
+	e.linef("func (m *%s) read(r *reader, %s int16) {", name, e.versionParameter(fields))
 	for _, f := range fields {
 		if f.Tag == nil {
 			e.emitVersionGuard(f, func() { e.readField(f, "r") })
 		}
 	}
-	if !e.m.flexible.empty() {
-		open := ""
-		end := ""
-		if e.flexibleExpr() != "true" {
-			open = "if " + e.flexibleExpr() + " {"
-			end = "}"
-		}
-		e.linef("%s", open)
+	e.emitFlexibleGuard(func() {
 		if ts := taggedFields(fields); len(ts) == 0 {
 			e.linef("r.unknownTags(&m.UnknownTags)")
 		} else {
@@ -174,8 +166,7 @@ func (e *emitter) emitStructDecoder(name string, fields []*field) {
 			}
 			e.linef("default:\nit.keep(r, &m.UnknownTags)\n}\n}")
 		}
-		e.linef("%s", end)
-	}
+	})
 	e.linef("}\n")
 }
 
@@ -192,10 +183,7 @@ func (e *emitter) readField(f *field, r string) {
 		fn = "nullableArrayLen"
 		flex = null + ", " + flex
 	}
-	elem := f.elem
-	if !f.isStruct {
-		elem = primitives[f.elem]
-	}
+	elem := f.elemType()
 	e.linef("if n := %s.%s(%d, %s); n >= 0 {", r, fn, e.minSize(f), flex)
 	e.linef("%s = make([]%s, 0, min(n, prealloc))", n, elem)
 	e.linef("for ; n > 0 && %s.err == nil; n-- {\nvar e %s", r, elem)
@@ -285,21 +273,21 @@ func minPrimitiveSize(t string, flexible bool) int {
 // emitRegistry generates the functions that look up messages by API key, record type or name.
 func emitRegistry(msgs []*message) ([]byte, error) {
 	e := &emitter{m: &message{}}
-	list := func(doc, sig, typ, zero string) {
+	list := func(doc, sig, typ string) {
 		e.linef("%s\nfunc %s {\nswitch key {", doc, sig)
 		for _, m := range msgs {
 			if m.Type == typ {
 				e.linef("case %d:\nreturn NewPtr%s()", *m.APIKey, m.Name)
 			}
 		}
-		e.linef("default:\nreturn %s\n}\n}\n", zero)
+		e.linef("default:\nreturn nil\n}\n}\n")
 	}
 	list("// RequestForKey returns an empty request for an API key of the KIP, nil for any other key.",
-		"RequestForKey(key int16) kmsg.Request", "request", "nil")
+		"RequestForKey(key int16) kmsg.Request", "request")
 	list("// ResponseForKey returns an empty response for an API key of the KIP, nil for any other key.",
-		"ResponseForKey(key int16) kmsg.Response", "response", "nil")
+		"ResponseForKey(key int16) kmsg.Response", "response")
 	list("// NewMetadataRecord returns an empty metadata record of a type, nil for an unknown type.",
-		"NewMetadataRecord(key int16) MetadataRecord", "metadata", "nil")
+		"NewMetadataRecord(key int16) MetadataRecord", "metadata")
 	e.linef("// allMessages returns one empty message of every schema, by name.\nfunc allMessages() map[string]codec " +
 		"{\nreturn map[string]codec{")
 	for _, m := range msgs {

@@ -7,7 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -104,7 +104,6 @@ func loadSchemas(dir string) ([]*message, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list %s: %w", dir, err)
 	}
-	sort.Strings(names)
 	var out []*message
 	seen := map[string]string{}
 	for _, name := range names {
@@ -155,6 +154,11 @@ func parseSchema(raw []byte) (*message, error) {
 	if m.flexible, err = parseVersions(m.FlexibleVersions); err != nil {
 		return nil, fmt.Errorf("%s: flexibleVersions: %w", m.Name, err)
 	}
+	for _, c := range m.CommonStructs {
+		if err := m.resolve(c.Fields); err != nil {
+			return nil, err
+		}
+	}
 	return m, m.resolve(m.Fields)
 }
 
@@ -180,15 +184,6 @@ func (m *message) resolve(fields []*field) error {
 				return fmt.Errorf("%s: field %s: tag %d twice", m.Name, f.Name, *f.Tag)
 			}
 			tags[*f.Tag] = true
-		}
-	}
-	for i := range m.CommonStructs {
-		if m.CommonStructs[i].Fields == nil || m.CommonStructs[i].Versions == "done" {
-			continue
-		}
-		m.CommonStructs[i].Versions = "done"
-		if err := m.resolve(m.CommonStructs[i].Fields); err != nil {
-			return err
 		}
 	}
 	return nil
@@ -241,12 +236,7 @@ func (m *message) resolveField(f *field) error {
 func (f *field) isNullableStruct() bool { return f.isStruct && !f.array && !f.nullable.empty() }
 
 func (m *message) hasCommonStruct(name string) bool {
-	for _, c := range m.CommonStructs {
-		if c.Name == name {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m.CommonStructs, func(c structDef) bool { return c.Name == name })
 }
 
 // resolveDefault turns the schema's default (a JSON string or a bare value) into a Go literal. As
