@@ -1,5 +1,10 @@
 package wire
 
+import (
+	"maps"
+	"slices"
+)
+
 // API keys of KIP-1279. Kafka has not assigned final numbers, so these are the KIP prototype's
 // numbers plus 2000, which cannot collide with released Kafka APIs.
 const (
@@ -30,68 +35,36 @@ const (
 	KeyRelayToSource      int16 = 2199
 )
 
-// Keys returns this package's API keys in ascending order. All have only version 0.
-func Keys() []int16 {
-	return []int16{
-		KeyCreateClusterMirror, KeyStartMirrorTopics, KeyStopMirrorTopics, KeyListClusterMirrors,
-		KeyDescribeClusterMirrors, KeyReadMirrorStates, KeyWriteMirrorStates, KeyPauseMirrorTopics,
-		KeyResumeMirrorTopics, KeyDeleteClusterMirror, KeyBumpLeaderEpochs, KeyRecoverMirrorTopics,
-		KeyReadMetadataLog, KeyPlanMirrorStart, KeyListQuarantine, KeyReadQuarantine, KeyDropQuarantine,
-		KeyApplyClusterMirror, KeyCheckMirrorSource, KeyManageTarget, KeyPlanRewind, KeyRelayToSource,
-	}
+var keyNames = map[int16]string{
+	KeyCreateClusterMirror:    "CreateClusterMirror",
+	KeyStartMirrorTopics:      "StartMirrorTopics",
+	KeyStopMirrorTopics:       "StopMirrorTopics",
+	KeyListClusterMirrors:     "ListClusterMirrors",
+	KeyDescribeClusterMirrors: "DescribeClusterMirrors",
+	KeyReadMirrorStates:       "ReadMirrorStates",
+	KeyWriteMirrorStates:      "WriteMirrorStates",
+	KeyPauseMirrorTopics:      "PauseMirrorTopics",
+	KeyResumeMirrorTopics:     "ResumeMirrorTopics",
+	KeyDeleteClusterMirror:    "DeleteClusterMirror",
+	KeyBumpLeaderEpochs:       "BumpLeaderEpochs",
+	KeyRecoverMirrorTopics:    "RecoverMirrorTopics",
+	KeyReadMetadataLog:        "ReadMetadataLog",
+	KeyPlanMirrorStart:        "PlanMirrorStart",
+	KeyListQuarantine:         "ListQuarantine",
+	KeyReadQuarantine:         "ReadQuarantine",
+	KeyDropQuarantine:         "DropQuarantine",
+	KeyApplyClusterMirror:     "ApplyClusterMirror",
+	KeyCheckMirrorSource:      "CheckMirrorSource",
+	KeyManageTarget:           "ManageTarget",
+	KeyPlanRewind:             "PlanRewind",
+	KeyRelayToSource:          "RelayToSource",
 }
 
+// Keys returns this package's API keys in ascending order. All have only version 0.
+func Keys() []int16 { return slices.Sorted(maps.Keys(keyNames)) }
+
 // KeyName returns the name of one of [Keys], or "" for any other key.
-func KeyName(key int16) string {
-	switch key {
-	case KeyCreateClusterMirror:
-		return "CreateClusterMirror"
-	case KeyStartMirrorTopics:
-		return "StartMirrorTopics"
-	case KeyStopMirrorTopics:
-		return "StopMirrorTopics"
-	case KeyListClusterMirrors:
-		return "ListClusterMirrors"
-	case KeyDescribeClusterMirrors:
-		return "DescribeClusterMirrors"
-	case KeyReadMirrorStates:
-		return "ReadMirrorStates"
-	case KeyWriteMirrorStates:
-		return "WriteMirrorStates"
-	case KeyPauseMirrorTopics:
-		return "PauseMirrorTopics"
-	case KeyResumeMirrorTopics:
-		return "ResumeMirrorTopics"
-	case KeyDeleteClusterMirror:
-		return "DeleteClusterMirror"
-	case KeyBumpLeaderEpochs:
-		return "BumpLeaderEpochs"
-	case KeyRecoverMirrorTopics:
-		return "RecoverMirrorTopics"
-	case KeyReadMetadataLog:
-		return "ReadMetadataLog"
-	case KeyPlanMirrorStart:
-		return "PlanMirrorStart"
-	case KeyListQuarantine:
-		return "ListQuarantine"
-	case KeyReadQuarantine:
-		return "ReadQuarantine"
-	case KeyDropQuarantine:
-		return "DropQuarantine"
-	case KeyApplyClusterMirror:
-		return "ApplyClusterMirror"
-	case KeyCheckMirrorSource:
-		return "CheckMirrorSource"
-	case KeyManageTarget:
-		return "ManageTarget"
-	case KeyPlanRewind:
-		return "PlanRewind"
-	case KeyRelayToSource:
-		return "RelayToSource"
-	default:
-		return ""
-	}
-}
+func KeyName(key int16) string { return keyNames[key] }
 
 // RaiseMaxVersions adds this package's API keys to a kgo version table. kgo does not send requests
 // that are missing from its table.

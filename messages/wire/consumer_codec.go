@@ -127,9 +127,9 @@ func encodeCurrentAssignment(
 	return out
 }
 
-// decodeConsumerRecord reads a record of the consumer protocol; ok is false if the key
+// decodeConsumerRecord reads a record of the consumer protocol. It fails with [ErrUnknownGroupRecord] if the key
 // is of another kind.
-func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, ok bool, err error) {
+func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, err error) {
 	out.Tombstone = value == nil
 	switch version {
 	case consumerKeyVersion:
@@ -172,12 +172,12 @@ func decodeConsumerRecord(version int16, key, value []byte) (out groups.Record, 
 		out.Group = k.GroupID
 		out.Pattern = k.RegularExpression
 	default:
-		return out, false, nil
+		return out, fmt.Errorf("group record: key version %d: %w", version, ErrUnknownGroupRecord)
 	}
 	if err == nil && value != nil {
 		err = decodeConsumerValue(&out, value)
 	}
-	return out, true, err
+	return out, err
 }
 
 func decodeConsumerValue(out *groups.Record, value []byte) error {

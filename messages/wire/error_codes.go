@@ -97,6 +97,9 @@ func ErrorForCode(code int16, text string) error {
 	return &e
 }
 
+// ResponseError converts a response's error code and optional message to an error, or to nil.
+func ResponseError(code int16, message *string) error { return ErrorForCode(code, orEmpty(message)) }
+
 // ErrorName returns the name of an error code: NONE for 0, and UNKNOWN_<code> if it is unknown.
 func ErrorName(code int16) string {
 	if e, ok := errors.AsType[*Error](ErrorForCode(code, "")); ok {

@@ -80,12 +80,8 @@ func encodeGroup(s *groups.State) []byte {
 	v.ProtocolType = s.ProtocolType
 	v.Generation = s.Generation
 	v.CurrentStateTimestamp = s.SinceMillis
-	if s.Protocol != "" {
-		v.Protocol = &s.Protocol
-	}
-	if s.Leader != "" {
-		v.Leader = &s.Leader
-	}
+	v.Protocol = nilIfEmpty(s.Protocol)
+	v.Leader = nilIfEmpty(s.Leader)
 	for _, m := range s.Members {
 		vm := kmsg.NewGroupMetadataValueMember()
 		vm.MemberID = m.Member
@@ -93,20 +89,12 @@ func encodeGroup(s *groups.State) []byte {
 		vm.ClientHost = m.ClientHost
 		vm.RebalanceTimeoutMillis = m.RebalanceMillis
 		vm.SessionTimeoutMillis = m.SessionMillis
-		vm.Subscription, vm.Assignment = emptyIfNil(m.Metadata), emptyIfNil(m.Assignment)
-		if m.Instance != "" {
-			vm.InstanceID = &m.Instance
-		}
+		vm.Subscription = m.Metadata
+		vm.Assignment = m.Assignment
+		vm.InstanceID = nilIfEmpty(m.Instance)
 		v.Members = append(v.Members, vm)
 	}
 	return v.AppendTo(nil)
-}
-
-func emptyIfNil(b []byte) []byte {
-	if b == nil {
-		return []byte{}
-	}
-	return b
 }
 
 // DecodeGroupRecord decodes a record of __consumer_offsets.
@@ -144,11 +132,7 @@ func DecodeGroupRecord(key, value []byte) (groups.Record, error) {
 	case shareKeyVersion, sharePartitionsKeyVersion:
 		return decodeShareGroupRecord(version, key, value)
 	default:
-		r, known, err := decodeConsumerRecord(version, key, value)
-		if !known {
-			err = fmt.Errorf("group record: key version %d: %w", version, ErrUnknownGroupRecord)
-		}
-		return r, err
+		return decodeConsumerRecord(version, key, value)
 	}
 	return out, err
 }
