@@ -26,14 +26,12 @@ func (c *Client) ApplyClusterMirror(
 	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		req.Config = append(req.Config, wire.ApplyClusterMirrorRequestDeclaredConfig{Name: key, Value: configs[key]})
 	}
-	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.ApplyClusterMirrorResponse)
+	resp, err := call(ctx, c, req, func(resp *wire.ApplyClusterMirrorResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
 		return messages.AppliedMirror{}, err
 	}
-	resp := raw.(*wire.ApplyClusterMirrorResponse)
 	result := messages.AppliedMirror{Created: resp.Created, Notes: resp.Notes}
 	for _, d := range resp.Changes {
 		result.Changes = append(result.Changes, messages.ConfigDiff{Name: d.Name, Old: d.Old, New: d.New})
@@ -73,5 +71,5 @@ func (c *Client) AlterMirrorConfigs(ctx context.Context, mirror string, configs 
 	case len(resp.Resources) != 1:
 		return fmt.Errorf("alter configs of %s: expected 1 result, got %d", mirror, len(resp.Resources))
 	}
-	return topLevelError(resp.Resources[0].ErrorCode, resp.Resources[0].ErrorMessage)
+	return wire.ResponseError(resp.Resources[0].ErrorCode, resp.Resources[0].ErrorMessage)
 }

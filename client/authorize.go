@@ -35,8 +35,7 @@ func (c *Client) AuthorizeStop(ctx context.Context, mirror string, topics []stri
 }
 
 func (c *Client) authorize(ctx context.Context, req *wire.PlanMirrorStartRequest) error {
-	_, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.PlanMirrorStartResponse)
+	_, err := call(ctx, c, req, func(resp *wire.PlanMirrorStartResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if errors.Is(err, ErrNoMirroring) {
@@ -53,7 +52,7 @@ func (c *Client) AuthorizeCluster(ctx context.Context, operations ...messages.AC
 	req.IncludeClusterAuthorizedOperations = true
 	resp, err := req.RequestWith(ctx, c.kgo)
 	if err == nil {
-		err = topLevelError(resp.ErrorCode, resp.ErrorMessage)
+		err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 	}
 	if err != nil {
 		return fmt.Errorf("read this user's permissions on the cluster: %w", err)
@@ -70,8 +69,8 @@ func (c *Client) AuthorizeCluster(ctx context.Context, operations ...messages.AC
 // nothing.
 func (c *Client) AuthorizeDrop(ctx context.Context, topic string) error {
 	// No entry has an empty ID, and dropping an unknown entry succeeds.
-	_, err := c.request(ctx, &wire.DropQuarantineRequest{Topic: topic}, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.DropQuarantineResponse)
+	req := &wire.DropQuarantineRequest{Topic: topic}
+	_, err := call(ctx, c, req, func(resp *wire.DropQuarantineResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	return err

@@ -49,7 +49,7 @@ func (c *Client) CheckMirrorSource(ctx context.Context, check messages.SourceChe
 		wg.Go(func() {
 			one := req // Copy the request, because kgo sets its version.
 			if responses[i], errs[i] = one.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))}); errs[i] == nil {
-				errs[i] = topLevelError(responses[i].ErrorCode, responses[i].ErrorMessage)
+				errs[i] = wire.ResponseError(responses[i].ErrorCode, responses[i].ErrorMessage)
 			}
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -76,13 +77,16 @@ func (c *Client) Close() {
 	}
 }
 
-// request sends req to any node, with retries. extractError returns a response's top-level error
+// call sends req to any node, with retries. extractError returns a response's top-level error
 // code and message.
-func (c *Client) request(
-	ctx context.Context, req kmsg.Request, extractError func(kmsg.Response) (int16, *string),
-) (kmsg.Response, error) {
+func call[Response kmsg.Response](
+	ctx context.Context, c *Client, req kmsg.Request, extractError func(Response) (int16, *string),
+) (Response, error) {
 	req = annotated(ctx, req)
-	return c.retry(ctx, req, func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }, extractError)
+	send := func() (kmsg.Response, error) { return c.kgo.Request(ctx, req) }
+	raw, err := c.retry(ctx, req, send, func(r kmsg.Response) (int16, *string) { return extractError(r.(Response)) })
+	resp, _ := raw.(Response) // nil if no node has responded
+	return resp, err
 }
 
 // retry calls send until the top-level error code is not retriable, or the attempts or their time are exhausted.
@@ -103,10 +107,10 @@ func (c *Client) retry(
 		}
 		n, text := extractError(resp)
 		if !retriable(n) || attempt == attemptsMax || c.clock.Now().After(deadline) {
-			return resp, topLevelError(n, text)
+			return resp, wire.ResponseError(n, text)
 		}
 		if err := c.clock.Sleep(ctx, retryBackoff); err != nil {
-			return resp, errors.Join(topLevelError(n, text), err)
+			return resp, errors.Join(wire.ResponseError(n, text), err)
 		}
 	}
 }
@@ -125,13 +129,6 @@ func (c *Client) findOtherNodes(ctx context.Context, err error) bool {
 // NOT_COORDINATOR or NOT_CONTROLLER.
 func retriable(code int16) bool { return code == 14 || code == 15 || code == 16 || code == 41 }
 
-func topLevelError(code int16, text *string) error {
-	if text == nil {
-		return wire.ErrorForCode(code, "")
-	}
-	return wire.ErrorForCode(code, *text)
-}
-
 // CreateClusterMirror creates a mirror, which is a named connection to a source cluster. configs
 // holds its settings, such as the source's bootstrap.servers; a nil value selects the default. Use
 // [Client.StartMirrorTopics] to add topics. It waits up to five seconds for all nodes to learn of the
@@ -139,15 +136,13 @@ func topLevelError(code int16, text *string) error {
 func (c *Client) CreateClusterMirror(ctx context.Context, name string, configs map[string]*string) error {
 	req := wire.NewPtrCreateClusterMirrorRequest()
 	req.MirrorName = name
-	for key, value := range configs {
+	for _, key := range slices.Sorted(maps.Keys(configs)) {
 		cfg := wire.NewCreateClusterMirrorRequestClusterMirrorConfig()
 		cfg.Name = key
-		cfg.Value = value
+		cfg.Value = configs[key]
 		req.Config = append(req.Config, cfg)
 	}
-	sort.Slice(req.Config, func(i, j int) bool { return req.Config[i].Name < req.Config[j].Name })
-	_, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.CreateClusterMirrorResponse)
+	_, err := call(ctx, c, req, func(resp *wire.CreateClusterMirrorResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err == nil {
@@ -185,8 +180,7 @@ func (c *Client) awaitListedEverywhere(ctx context.Context, name string) {
 func (c *Client) DeleteClusterMirror(ctx context.Context, name string) error {
 	req := wire.NewPtrDeleteClusterMirrorRequest()
 	req.MirrorName = name
-	_, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.DeleteClusterMirrorResponse)
+	_, err := call(ctx, c, req, func(resp *wire.DeleteClusterMirrorResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	return err
@@ -280,14 +274,9 @@ func (c *Client) ListMirrorTopics(ctx context.Context, topics []string) (map[str
 func (c *Client) list(ctx context.Context, topics []string) (*wire.ListClusterMirrorsResponse, error) {
 	req := wire.NewPtrListClusterMirrorsRequest()
 	req.TopicNames = topics
-	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.ListClusterMirrorsResponse)
+	return call(ctx, c, req, func(resp *wire.ListClusterMirrorsResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
-	if err != nil {
-		return nil, err
-	}
-	return raw.(*wire.ListClusterMirrorsResponse), nil
 }
 
 // TopicResult is the outcome of a request for one topic. A nil Err means that the request was

@@ -131,11 +131,14 @@ func (c *Client) DescribeClusterMirrors(
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
-	req := wire.NewPtrDescribeClusterMirrorsRequest()
-	req.MirrorNames = names
-	req.IncludeAuthorizedOperations = opts.IncludeAuthorizedOperations
-	req.AwaitStopsMs = int32(opts.AwaitStops.Milliseconds())
-	responses := c.describeNodes(ctx, meta.Brokers, req)
+	describe := func(ctx context.Context, node kmsg.Requestor) (*wire.DescribeClusterMirrorsResponse, error) {
+		req := wire.NewPtrDescribeClusterMirrorsRequest()
+		req.MirrorNames = names
+		req.IncludeAuthorizedOperations = opts.IncludeAuthorizedOperations
+		req.AwaitStopsMs = int32(opts.AwaitStops.Milliseconds())
+		return req.RequestWith(ctx, node)
+	}
+	responses := requestFromNodes(ctx, c, meta.Brokers, nodeTimeout, describe)
 
 	d := &Description{Mirrors: map[string]*DescribedMirror{}}
 	var topErr error
@@ -144,11 +147,9 @@ func (c *Client) DescribeClusterMirrors(
 		case errors.Is(a.err, ErrNoMirroring):
 			return nil, a.err
 		case a.err != nil:
-			d.Unreachable = append(d.Unreachable, NodeError{
-				a.broker.NodeID, fmt.Sprintf("%s:%d", a.broker.Host, a.broker.Port), a.err,
-			})
+			d.Unreachable = append(d.Unreachable, a.nodeError())
 		case a.resp.ErrorCode != 0:
-			topErr = topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage)
+			topErr = wire.ResponseError(a.resp.ErrorCode, a.resp.ErrorMessage)
 		default:
 			d.merge(a.broker.NodeID, a.resp)
 		}
@@ -172,39 +173,37 @@ func (c *Client) DescribeClusterMirrors(
 	return d, nil
 }
 
-type nodeResponse struct {
+type nodeResponse[Response any] struct {
 	broker kadm.BrokerDetail
-	resp   *wire.DescribeClusterMirrorsResponse
+	resp   Response
 	err    error
 }
 
-func (c *Client) describeNodes(
-	ctx context.Context, brokers kadm.BrokerDetails, req *wire.DescribeClusterMirrorsRequest,
-) []nodeResponse {
-	responses := make([]nodeResponse, len(brokers))
+func (r nodeResponse[Response]) nodeError() NodeError {
+	return NodeError{r.broker.NodeID, fmt.Sprintf("%s:%d", r.broker.Host, r.broker.Port), r.err}
+}
+
+// requestFromNodes calls send for all brokers at once, and returns the results in their order, which kadm sorts by ID.
+// Each call must create its own request, because kgo sets the version.
+func requestFromNodes[Response any](
+	ctx context.Context, c *Client, brokers kadm.BrokerDetails, timeout time.Duration,
+	send func(context.Context, kmsg.Requestor) (Response, error),
+) []nodeResponse[Response] {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("no response within %s", timeout))
+	defer cancel()
+	responses := make([]nodeResponse[Response], len(brokers))
 	var wg sync.WaitGroup
 	for i, b := range brokers {
 		wg.Go(func() {
-			one := *req // Copy the request, because kgo sets its version.
-			responses[i] = nodeResponse{broker: b}
-			responses[i].resp, responses[i].err = c.describeNode(ctx, b.NodeID, &one)
+			resp, err := send(ctx, retryingBroker{c.kgo.Broker(int(b.NodeID))})
+			if err != nil && ctx.Err() != nil {
+				err = context.Cause(ctx)
+			}
+			responses[i] = nodeResponse[Response]{b, resp, err}
 		})
 	}
 	wg.Wait()
-	slices.SortFunc(responses, func(a, b nodeResponse) int { return cmp.Compare(a.broker.NodeID, b.broker.NodeID) })
 	return responses
-}
-
-func (c *Client) describeNode(
-	ctx context.Context, node int32, req *wire.DescribeClusterMirrorsRequest,
-) (*wire.DescribeClusterMirrorsResponse, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, fmt.Errorf("no response within %s", nodeTimeout))
-	defer cancel()
-	resp, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
-	if err != nil && ctx.Err() != nil {
-		err = context.Cause(ctx)
-	}
-	return resp, err
 }
 
 func (d *Description) merge(node int32, resp *wire.DescribeClusterMirrorsResponse) {
@@ -420,7 +419,7 @@ func (c *Client) MirrorConfigs(ctx context.Context, mirror string) (map[string]s
 	case len(resp.Resources) != 1:
 		err = fmt.Errorf("expected 1 result, got %d", len(resp.Resources))
 	default:
-		err = topLevelError(resp.Resources[0].ErrorCode, resp.Resources[0].ErrorMessage)
+		err = wire.ResponseError(resp.Resources[0].ErrorCode, resp.Resources[0].ErrorMessage)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read settings of mirror %s: %w", mirror, err)

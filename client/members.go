@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -31,9 +30,7 @@ func (c *Client) MirrorTopics(ctx context.Context) (map[string]Membership, error
 
 func (c *Client) lookUpMemberships(ctx context.Context, topics kadm.TopicDetails) (map[string]Membership, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
-	names := topics.Names()
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range topics.Names() {
 		if messages.IsInternalTopic(name) || topics[name].Err != nil {
 			continue
 		}

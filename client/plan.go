@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -38,44 +37,27 @@ func (c *Client) PlanMirrorStart(ctx context.Context, mirror string, opts StartO
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
-	type planResponse struct {
-		resp *wire.PlanMirrorStartResponse
-		err  error
+	dryRun := func(ctx context.Context, node kmsg.Requestor) (*wire.PlanMirrorStartResponse, error) {
+		req := wire.NewPtrPlanMirrorStartRequest()
+		req.MirrorName = mirror
+		req.IncludePatterns = opts.IncludePatterns
+		req.ExcludePatterns = opts.ExcludePatterns
+		req.Force = opts.Force
+		return req.RequestWith(ctx, node)
 	}
-	responses := make([]planResponse, len(meta.Brokers))
-	var wg sync.WaitGroup
-	for i, b := range meta.Brokers {
-		wg.Go(func() {
-			ctx, cancel := context.WithTimeoutCause(ctx, planNodeTimeout,
-				fmt.Errorf("no response within %s", planNodeTimeout))
-			defer cancel()
-			req := wire.NewPtrPlanMirrorStartRequest()
-			req.MirrorName = mirror
-			req.IncludePatterns = opts.IncludePatterns
-			req.ExcludePatterns = opts.ExcludePatterns
-			req.Force = opts.Force
-			responses[i].resp, responses[i].err = req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(b.NodeID))})
-			if responses[i].err != nil && ctx.Err() != nil {
-				responses[i].err = context.Cause(ctx)
-			}
-		})
-	}
-	wg.Wait()
+	responses := requestFromNodes(ctx, c, meta.Brokers, planNodeTimeout, dryRun)
 	plan := &Plan{}
 	rows := map[messages.TopicPartition]messages.PlannedStart{}
 	var refused error // A node's top-level error, which is returned only if no node reports any partition.
-	for i, a := range responses {
-		b := meta.Brokers[i]
+	for _, a := range responses {
 		if errors.Is(a.err, ErrNoMirroring) {
 			return nil, a.err
 		}
 		if a.err != nil {
-			plan.Unreachable = append(plan.Unreachable, NodeError{
-				b.NodeID, fmt.Sprintf("%s:%d", b.Host, b.Port), a.err,
-			})
+			plan.Unreachable = append(plan.Unreachable, a.nodeError())
 			continue
 		}
-		if err := topLevelError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
+		if err := wire.ResponseError(a.resp.ErrorCode, a.resp.ErrorMessage); err != nil {
 			refused = err
 			continue
 		}
@@ -116,15 +98,14 @@ func mergePlan(rows map[messages.TopicPartition]messages.PlannedStart, resp *wir
 // DESCRIBE on the mirror, and omits topics that the caller may not describe on this cluster.
 func (c *Client) SourceTopics(ctx context.Context, mirror string, patterns []string) (map[string]TopicMetadata, error) {
 	req := &wire.PlanMirrorStartRequest{MirrorName: mirror, IncludePatterns: patterns, ListOnly: true}
-	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.PlanMirrorStartResponse)
+	resp, err := call(ctx, c, req, func(resp *wire.PlanMirrorStartResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
 		return nil, err
 	}
 	topics := map[string]TopicMetadata{}
-	for _, t := range raw.(*wire.PlanMirrorStartResponse).Topics {
+	for _, t := range resp.Topics {
 		topics[t.TopicName] = TopicMetadata{ID: t.SourceTopicID, Partitions: t.SourcePartitions}
 	}
 	return topics, nil

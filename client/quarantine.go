@@ -64,7 +64,7 @@ func (c *Client) ListQuarantine(ctx context.Context, topic string) (*Quarantine,
 		if err != nil {
 			return nil, ExplainUnsupported(req, err)
 		}
-		return resp, topLevelError(resp.ErrorCode, resp.ErrorMessage)
+		return resp, wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 	}
 	// Send a first request to any node, because its response lists the IDs of all nodes. A Metadata
 	// response would omit the nodes that are down, which must be reported as unreachable.
@@ -180,7 +180,7 @@ func (c *Client) ExportQuarantine(
 		for req.Offset < e.copies[i].EndOffset {
 			page, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(e.Nodes[i]))})
 			if err == nil {
-				err = topLevelError(page.ErrorCode, page.ErrorMessage)
+				err = wire.ResponseError(page.ErrorCode, page.ErrorMessage)
 			}
 			if err != nil {
 				failed[i] = fmt.Errorf("node %d: %w", e.Nodes[i], err)
@@ -256,7 +256,7 @@ func (c *Client) DropQuarantine(ctx context.Context, e QuarantineEntry) error {
 		req := annotated(ctx, &wire.DropQuarantineRequest{Topic: e.Topic, EntryID: e.ID})
 		resp, err := req.RequestWith(ctx, retryingBroker{c.kgo.Broker(int(node))})
 		if err == nil {
-			err = topLevelError(resp.ErrorCode, resp.ErrorMessage)
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("drop quarantine entry %s on node %d: %w", e.ID, node, err))

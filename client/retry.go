@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
-	"kagami/messages/wire"
 )
 
 // sendTriesMin is the minimum number of attempts before sendToAnyNode gives up.
@@ -79,29 +78,20 @@ func (c *Client) clearErrorsCausedByResend(
 func (c *Client) changeTopicStates(ctx context.Context, goal topicGoal, req kmsg.Request) (TopicResults, error) {
 	req = annotated(ctx, req)
 	resent := false
-	raw, err := c.retry(ctx, req, func() (kmsg.Response, error) {
+	var last topicResponse
+	_, err := c.retry(ctx, req, func() (kmsg.Response, error) {
 		resp, repeated, err := c.sendToAnyNode(ctx, req)
 		resent = resent || repeated
 		return resp, err
 	}, func(r kmsg.Response) (int16, *string) {
-		a := toTopicResponse(r)
-		return a.code, a.message
+		last = toTopicResponse(r)
+		return last.code, last.message
 	})
 	if err != nil {
 		return nil, err
 	}
-	a := toTopicResponse(raw)
-	var out TopicResults
-	for _, t := range a.topics {
-		out = append(out, TopicResult{
-			Topic:          t.name,
-			Err:            wire.ErrorForCode(t.code, topicErrorMessage(a.message, t.name)),
-			Offsets:        t.offsets,
-			RemovedRecords: t.removed,
-		})
-	}
 	if resent {
-		return c.clearErrorsCausedByResend(ctx, goal, out)
+		return c.clearErrorsCausedByResend(ctx, goal, last.topics)
 	}
-	return out, nil
+	return last.topics, nil
 }

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"kagami/messages"
 	"kagami/messages/wire"
 )
@@ -20,15 +18,14 @@ func (c *Client) PlanRewind(ctx context.Context, request messages.RewindRequest)
 	if err != nil {
 		return plan, fmt.Errorf("encode the request: %w", err)
 	}
-	raw, err := c.request(ctx, rewindRequest{&wire.PlanRewindRequest{MirrorName: request.Mirror, Request: encoded}},
-		func(r kmsg.Response) (int16, *string) {
-			resp := r.(*wire.PlanRewindResponse)
+	resp, err := call(ctx, c, rewindRequest{&wire.PlanRewindRequest{MirrorName: request.Mirror, Request: encoded}},
+		func(resp *wire.PlanRewindResponse) (int16, *string) {
 			return resp.ErrorCode, resp.ErrorMessage
 		})
 	if err != nil {
 		return plan, err
 	}
-	if err := json.Unmarshal(raw.(*wire.PlanRewindResponse).Plan, &plan); err != nil {
+	if err := json.Unmarshal(resp.Plan, &plan); err != nil {
 		return plan, fmt.Errorf("decode the plan: %w", err)
 	}
 	return plan, nil

@@ -30,29 +30,23 @@ func (c *Client) Target(ctx context.Context, request messages.TargetRequest) (re
 		messages.TargetPlan, messages.TargetAdd, messages.TargetUndo, messages.TargetPlanUndo,
 		messages.TargetPlanSwitchover,
 	}, request.Action)
-	err := c.sendJSON(ctx, annotated(ctx, &wire.ManageTargetRequest{}), plans, request, &report)
-	return report, err
-}
-
-func (c *Client) sendJSON(
-	ctx context.Context, plain *wire.ManageTargetRequest, plans bool, request, report any,
-) (err error) {
-	if plain.Request, err = json.Marshal(request); err != nil {
-		return fmt.Errorf("encode the request: %w", err)
+	encoded, err := json.Marshal(request)
+	if err != nil {
+		return report, fmt.Errorf("encode the request: %w", err)
 	}
+	plain := annotated(ctx, &wire.ManageTargetRequest{Request: encoded})
 	var req kmsg.Request = plain
 	if plans {
 		req = planningRequest{plain}
 	}
-	raw, err := c.request(ctx, req, func(r kmsg.Response) (int16, *string) {
-		resp := r.(*wire.ManageTargetResponse)
+	resp, err := call(ctx, c, req, func(resp *wire.ManageTargetResponse) (int16, *string) {
 		return resp.ErrorCode, resp.ErrorMessage
 	})
 	if err != nil {
-		return err
+		return report, err
 	}
-	if err := json.Unmarshal(raw.(*wire.ManageTargetResponse).Report, report); err != nil {
-		return fmt.Errorf("decode the report: %w", err)
+	if err := json.Unmarshal(resp.Report, &report); err != nil {
+		return report, fmt.Errorf("decode the report: %w", err)
 	}
-	return nil
+	return report, nil
 }

@@ -199,33 +199,29 @@ func (c *Client) recoverTopics(ctx context.Context, mirror string, topics []stri
 type topicResponse struct {
 	code    int16
 	message *string
-	topics  []topicCode
-}
-
-type topicCode struct {
-	name    string
-	code    int16
-	offsets *messages.OffsetSync
-	removed int64
+	topics  TopicResults
 }
 
 func toTopicResponse(r kmsg.Response) topicResponse {
 	var a topicResponse
-	add := func(name string, code int16) { a.topics = append(a.topics, topicCode{name: name, code: code}) }
+	add := func(code int16, result TopicResult) {
+		result.Err = wire.ErrorForCode(code, topicErrorMessage(a.message, result.Topic))
+		a.topics = append(a.topics, result)
+	}
 	switch r := r.(type) {
 	case *wire.StartMirrorTopicsResponse:
 		a.code = r.ErrorCode
 		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
-			a.topics = append(a.topics, topicCode{name: t.Name, code: t.ErrorCode, removed: t.RemovedRecords})
+			add(t.ErrorCode, TopicResult{Topic: t.Name, RemovedRecords: t.RemovedRecords})
 		}
 	case *wire.StopMirrorTopicsResponse:
 		a.code = r.ErrorCode
 		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
-			add(t.Name, t.ErrorCode)
+			add(t.ErrorCode, TopicResult{Topic: t.Name})
 			if t.OffsetsAgeMs != 0 {
-				a.topics[len(a.topics)-1].offsets = &messages.OffsetSync{
+				a.topics[len(a.topics)-1].Offsets = &messages.OffsetSync{
 					Final: t.FinalOffsetSync,
 					Age:   time.Duration(t.OffsetsAgeMs) * time.Millisecond,
 				}
@@ -235,19 +231,19 @@ func toTopicResponse(r kmsg.Response) topicResponse {
 		a.code = r.ErrorCode
 		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
-			add(t.Name, t.ErrorCode)
+			add(t.ErrorCode, TopicResult{Topic: t.Name})
 		}
 	case *wire.ResumeMirrorTopicsResponse:
 		a.code = r.ErrorCode
 		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
-			add(t.Name, t.ErrorCode)
+			add(t.ErrorCode, TopicResult{Topic: t.Name})
 		}
 	case *wire.RecoverMirrorTopicsResponse:
 		a.code = r.ErrorCode
 		a.message = r.ErrorMessage
 		for _, t := range r.Topics {
-			add(t.Name, t.ErrorCode)
+			add(t.ErrorCode, TopicResult{Topic: t.Name})
 		}
 	}
 	return a
