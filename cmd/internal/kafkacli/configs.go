@@ -17,6 +17,7 @@ import (
 
 	"kagami/client"
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 // entity describes an entity type of kafka-configs.
@@ -270,7 +271,7 @@ func (t *configsTool) alterResource(ctx context.Context) error {
 		return fmt.Errorf("alter configs of %s: %w", t.name, err)
 	}
 	for _, r := range resp.Resources {
-		if err := responseError(r.ErrorCode, r.ErrorMessage); err != nil {
+		if err := wire.ResponseError(r.ErrorCode, r.ErrorMessage); err != nil {
 			return t.withEntityName(t.name, err)
 		}
 	}

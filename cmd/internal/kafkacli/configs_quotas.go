@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 // quotaEntity returns the type of the selected entity in quota requests.
@@ -23,28 +23,18 @@ func (t *configsTool) quotaEntity() string {
 	return "client-id"
 }
 
-// supportsAPI reports whether the cluster supports an API key. Callers check this first to give a
+// checkQuotasSupported fails unless the cluster supports an API key. Callers check this first to give a
 // specific error, because kgo would report only that the broker is too old.
-func supportsAPI(ctx context.Context, cl *kgo.Client, key int16) (bool, error) {
-	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, cl)
-	if err != nil {
-		return false, fmt.Errorf("request API versions: %w", err)
-	}
-	for _, k := range resp.ApiKeys {
-		if k.ApiKey == key {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
 func (t *configsTool) checkQuotasSupported(ctx context.Context, key int16) error {
-	ok, err := supportsAPI(ctx, t.client, key)
-	if err == nil && !ok {
-		err = fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, "+
-			"such as the source of a mirror", kmsg.NameForKey(key))
+	resp, err := kmsg.NewPtrApiVersionsRequest().RequestWith(ctx, t.client)
+	if err != nil {
+		return fmt.Errorf("request API versions: %w", err)
 	}
-	return err
+	if slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == key }) {
+		return nil
+	}
+	return fmt.Errorf("the server does not support client quotas (%s): run this against a cluster that does, "+
+		"such as the source of a mirror", kmsg.NameForKey(key))
 }
 
 func (t *configsTool) alterClientQuotas(ctx context.Context) error {
@@ -78,7 +68,7 @@ func (t *configsTool) alterClientQuotas(ctx context.Context) error {
 		return fmt.Errorf("alter quotas of %s %s: %w", t.entity.singular, t.name, err)
 	}
 	for _, e := range resp.Entries {
-		if err := responseError(e.ErrorCode, e.ErrorMessage); err != nil {
+		if err := wire.ResponseError(e.ErrorCode, e.ErrorMessage); err != nil {
 			return err
 		}
 	}
@@ -105,7 +95,7 @@ func (t *configsTool) describeClientQuotas(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("describe quotas: %w", err)
 	}
-	if err := responseError(resp.ErrorCode, resp.ErrorMessage); err != nil {
+	if err := wire.ResponseError(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
 	for _, e := range resp.Entries {

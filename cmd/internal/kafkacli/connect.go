@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"maps"
 	"net"
 	"os"
 	"strings"
@@ -17,7 +16,6 @@ import (
 
 	"kagami/cmd/internal/deadline"
 	"kagami/fetch"
-	"kagami/messages/wire"
 )
 
 // toolClientID is the default client.id of the tools.
@@ -100,31 +98,20 @@ func Connect(ctx context.Context, bootstrap, commandConfig string, options ...kg
 	}
 	props := map[string]string{}
 	if commandConfig != "" {
-		given, err := loadClientProperties(commandConfig)
-		if err != nil {
+		if props, err = loadClientProperties(commandConfig); err != nil {
 			return nil, err
 		}
-		maps.Copy(props, given)
 	}
 	props["bootstrap.servers"] = strings.Join(list, ",")
 	cfg, err := fetch.ParseConfig(props)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", commandConfig, err)
 	}
-	id := props["client.id"]
-	id = cmp.Or(id, toolClientID)
+	id := cmp.Or(props["client.id"], toolClientID)
 	cl, err := fetch.NewClient(ctx, cfg, id, zap.NewNop(),
 		append(deadline.ClientOptions(ctx, cfg.Bootstrap, cfg.Auth.Dial), options...)...)
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", cfg, err)
 	}
 	return cl, nil
-}
-
-// responseError converts a response's error code and optional message to an error, or to nil.
-func responseError(code int16, message *string) error {
-	if message == nil {
-		return wire.ErrorForCode(code, "")
-	}
-	return wire.ErrorForCode(code, *message)
 }

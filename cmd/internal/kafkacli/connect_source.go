@@ -130,7 +130,7 @@ func (r relay) serve(ctx context.Context, conn net.Conn, address string) error {
 		}
 		resp, err := req.RequestWith(ctx, r.cluster)
 		if err == nil {
-			err = responseError(resp.ErrorCode, resp.ErrorMessage)
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		if err != nil {
 			return fmt.Errorf("through the cluster (--source-config connects directly): %w", err)

@@ -64,7 +64,6 @@ func (t *dumpTool) dumpPartition(
 	if *t.format == formatText {
 		t.outf("Dumping %s-%d\nLog starting offset: %d\n", messages.MirrorStateTopic, p.Partition, offset)
 	}
-	pr := &printer{tool: t}
 	position := int64(0)
 	for offset < end {
 		records, err := fetchStateBatches(ctx, cl.Broker(int(p.Leader)), id, p.Partition, offset)
@@ -78,7 +77,7 @@ func (t *dumpTool) dumpPartition(
 				break // The last batch of a response may be incomplete.
 			}
 			if h.LastOffset() >= before {
-				if err := pr.printBatch(slices.Clone(raw), position); err != nil {
+				if err := t.printBatch(slices.Clone(raw), position); err != nil {
 					return err
 				}
 				position += int64(len(raw))

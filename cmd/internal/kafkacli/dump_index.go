@@ -45,11 +45,11 @@ func readEntries(file string, entrySize int) ([][]byte, int, error) {
 
 // sanityCheck prints the result of --index-sanity-check for one index file. It returns false, and
 // prints nothing, if that option was not given.
-func (t *dumpTool) sanityCheck(file string, rest int, last, base int64) bool {
+func (t *dumpTool) sanityCheck(file string, rest int) bool {
 	if !*t.sanity {
 		return false
 	}
-	if rest != 0 || last < base {
+	if rest != 0 {
 		t.outf("%s failed sanity check.\n", file)
 	} else {
 		t.outf("%s passed sanity check.\n", file)
@@ -66,17 +66,11 @@ func (t *dumpTool) dumpIndex(file string) error {
 	if err != nil {
 		return err
 	}
-	last := base
-	for _, e := range list {
-		if offset := base + int64(binary.BigEndian.Uint32(e)); offset > last {
-			last = offset
-		}
-	}
 	if len(list) == 0 {
 		t.outf("%s is empty.\n", file)
 		return nil
 	}
-	if t.sanityCheck(file, rest, last, base) {
+	if t.sanityCheck(file, rest) {
 		return nil
 	}
 	for i, e := range list {
@@ -119,7 +113,7 @@ func (t *dumpTool) dumpTimeIndex(file string) error {
 	if err != nil {
 		return err
 	}
-	if t.sanityCheck(file, rest, base, base) {
+	if t.sanityCheck(file, rest) {
 		return nil
 	}
 	for i, e := range list {

@@ -199,7 +199,6 @@ func (t *dumpTool) dumpSegment(file string) error {
 	if err != nil {
 		return fmt.Errorf("stat %s: %w", file, err)
 	}
-	p := &printer{tool: t}
 	pos := int64(0)
 	end := min(info.Size(), int64(*t.maxBytes))
 	for pos < end {
@@ -207,7 +206,7 @@ func (t *dumpTool) dumpSegment(file string) error {
 		if err != nil {
 			break // The remaining bytes are reported below, as in Kafka's tool.
 		}
-		if err := p.printBatch(b, pos); err != nil {
+		if err := t.printBatch(b, pos); err != nil {
 			return err
 		}
 		pos += int64(len(b))

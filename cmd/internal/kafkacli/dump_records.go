@@ -13,44 +13,40 @@ import (
 // decompressedMax limits the decompressed size of one batch, in bytes.
 const decompressedMax = 1 << 30
 
-// printer prints batches and records as Kafka's DumpLogSegments does.
-type printer struct {
-	tool *dumpTool
-}
-
-func (p *printer) printBatch(b []byte, pos int64) error {
+// printBatch prints a batch and its records as Kafka's DumpLogSegments does.
+func (t *dumpTool) printBatch(b []byte, pos int64) error {
 	h, err := batch.ParseHeader(b)
 	if err != nil {
 		return err
 	}
-	if *p.tool.format == formatText {
-		p.printBatchHeader(h, b, pos)
+	if *t.format == formatText {
+		t.printBatchHeader(h, b, pos)
 	}
-	if !*p.tool.deep {
+	if !*t.deep {
 		return nil
 	}
 	for r, err := range batch.DecompressRecords(b, decompressedMax) {
 		if err != nil {
-			p.tool.errf("Error in batch at position %d: %v\n", pos, err)
+			t.errf("Error in batch at position %d: %v\n", pos, err)
 			return nil
 		}
-		if *p.tool.format == formatJSONLines {
+		if *t.format == formatJSONLines {
 			if !h.IsControl() {
-				p.printJSONLine(r)
+				t.printJSONLine(r)
 			}
 			continue
 		}
-		p.printRecord(h, r)
+		t.printRecord(h, r)
 	}
 	return nil
 }
 
-func (p *printer) printBatchHeader(h batch.Header, b []byte, pos int64) {
+func (t *dumpTool) printBatchHeader(h batch.Header, b []byte, pos int64) {
 	horizon := "OptionalLong.empty"
 	if h.Attributes&batch.AttrDeleteHorizon != 0 {
 		horizon = fmt.Sprintf("OptionalLong[%d]", h.BaseTimestamp)
 	}
-	p.tool.outf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: "+
+	t.outf("baseOffset: %d lastOffset: %d count: %d baseSequence: %d lastSequence: %d producerId: "+
 		"%d producerEpoch: %d"+
 		" partitionLeaderEpoch: %d isTransactional: %t isControl: %t deleteHorizonMs: %s position: %d %s: %d size: "+
 		"%d magic: %d"+
@@ -68,14 +64,14 @@ func timestampType(h batch.Header) string {
 	return "CreateTime"
 }
 
-func (p *printer) printRecord(h batch.Header, r batch.Record) {
+func (t *dumpTool) printRecord(h batch.Header, r batch.Record) {
 	var line strings.Builder
-	if *p.tool.skipMeta && h.IsControl() {
-		p.tool.outln() // Kafka's tool prints an empty line here too.
+	if *t.skipMeta && h.IsControl() {
+		t.outln() // Kafka's tool prints an empty line here too.
 		return
 	}
 	line.WriteString("|")
-	if !*p.tool.skipMeta {
+	if !*t.skipMeta {
 		fmt.Fprintf(&line, " offset: %d %s: %d keySize: %d valueSize: %d",
 			r.Offset, timestampType(h), r.Timestamp, nullableLength(r.Key), nullableLength(r.Value))
 		keys := make([]string, len(r.Headers))
@@ -87,12 +83,12 @@ func (p *printer) printRecord(h batch.Header, r batch.Record) {
 	switch {
 	case h.IsControl():
 		line.WriteString(controlText(r))
-	case *p.tool.mirrorState:
+	case *t.mirrorState:
 		key, payload := mirrorStateText(r)
 		line.WriteString(key + payload)
-	case *p.tool.metadata:
+	case *t.metadata:
 		line.WriteString(metadataText(r))
-	case *p.tool.printData:
+	case *t.printData:
 		if r.Key != nil {
 			line.WriteString(" key: " + string(r.Key))
 		}
@@ -100,7 +96,7 @@ func (p *printer) printRecord(h batch.Header, r batch.Record) {
 			line.WriteString(" payload: " + string(r.Value))
 		}
 	}
-	p.tool.outln(line.String())
+	t.outln(line.String())
 }
 
 func nullableLength(b []byte) int {
@@ -209,7 +205,7 @@ func mirrorStateText(r batch.Record) (key, payload string) {
 
 // printJSONLine prints a record like MirrorStateMessageFormatter, which writes type and version as
 // numbers and skips unknown record types.
-func (p *printer) printJSONLine(r batch.Record) {
+func (t *dumpTool) printJSONLine(r batch.Record) {
 	m, err := decodeMirrorState(r)
 	if err != nil {
 		return
@@ -218,7 +214,7 @@ func (p *printer) printJSONLine(r batch.Record) {
 	if m.value != nil {
 		value = fmt.Sprintf(`{"version":%d,"data":%s}`, m.version, toJSON(m.value))
 	}
-	p.tool.outf(`{"key":{"type":%d,"data":%s},"value":%s}`+"\n", m.typ, toJSON(m.key), value)
+	t.outf(`{"key":{"type":%d,"data":%s},"value":%s}`+"\n", m.typ, toJSON(m.key), value)
 }
 
 // metadataText formats a record for --cluster-metadata-decoder.

@@ -87,6 +87,12 @@ func (f *flags) stringOption(name, arg, help string) *string {
 	return f.String(name, "", help)
 }
 
+// stringOptionVar is like stringOption, but stores the argument in value.
+func (f *flags) stringOptionVar(value *string, name, arg, help string) {
+	f.args[name] = arg
+	f.StringVar(value, name, "", help)
+}
+
 func (f *flags) parse(args []string) error {
 	expanded, err := f.expandAbbreviations(args)
 	if err != nil {

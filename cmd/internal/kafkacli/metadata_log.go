@@ -83,7 +83,7 @@ func (l MetadataLog) requestPage(
 	if err != nil {
 		return nil, fmt.Errorf("read metadata log: %w", client.ExplainUnsupported(req, err))
 	}
-	err = responseError(resp.ErrorCode, resp.ErrorMessage)
+	err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 	if errors.Is(err, kerr.ClusterAuthorizationFailed) {
 		return nil, fmt.Errorf("%w: this requires DESCRIBE and DESCRIBE_CONFIGS on the cluster: %w",
 			ErrMetadataRefused, err)

@@ -24,19 +24,19 @@ import (
 type mirrorsTool struct {
 	Streams
 	*flags
-	bootstrap, commandConfig, mirror, mirrorConfig, topics, exclude *string
-	asJSON, failed, dryRun, consistent, waits, force                *bool
-	actions                                                         map[string]*bool
+	MirrorOptions
+	mirrorConfig string
+	consistent   bool
+	actions      map[string]*bool
 
 	client       *client.Client
 	pollInterval time.Duration // how often --wait checks the partition states
-	// source connects to a mirror's source. If it is nil, the cluster always lists the source's topics.
+	// source connects to a mirror's source. kagami mirror leaves it nil, so the cluster lists the source's topics.
 	source func(ctx context.Context, mirror string, configs map[string]string) (mirrorSource, error)
 
 	// native is set for kagami mirror, which the KIP does not bind. It words its results differently, and its start
 	// accepts the topics that the mirror is copying already.
 	native bool
-	all    bool // lists of topics are not shortened
 }
 
 // action describes an action option, such as --start, and the options that it requires.
@@ -73,16 +73,16 @@ func ClusterMirrors(ctx context.Context, args []string, s Streams) int {
 func newMirrorsTool(s Streams) *mirrorsTool {
 	f := newFlags("kafka-cluster-mirrors", "This tool creates cluster mirrors and manages mirrored topics.")
 	t := &mirrorsTool{
-		Streams:      s,
-		flags:        f,
-		actions:      map[string]*bool{},
-		source:       openSource,
-		pollInterval: waitPollInterval,
-		all:          true,
+		Streams:       s,
+		flags:         f,
+		actions:       map[string]*bool{},
+		source:        openSource,
+		pollInterval:  waitPollInterval,
+		MirrorOptions: MirrorOptions{All: true},
 	}
-	t.bootstrap = f.stringOption("bootstrap-server", "server to connect to",
+	f.stringOptionVar(&t.Connection.Bootstrap, "bootstrap-server", "server to connect to",
 		"REQUIRED: The destination cluster. :9094 means localhost:9094.")
-	t.commandConfig = f.stringOption("command-config", "property file",
+	f.stringOptionVar(&t.Connection.CommandConfig, "command-config", "property file",
 		"Properties file with the admin client's configs for the destination cluster.")
 	for name, help := range map[string]string{
 		"create":   "Create a mirror. Requires --mirror and --mirror-config.",
@@ -97,29 +97,30 @@ func newMirrorsTool(s Streams) *mirrorsTool {
 	} {
 		t.actions[name] = f.Bool(name, false, help)
 	}
-	t.mirror = f.stringOption("mirror", "mirror name",
+	f.stringOptionVar(&t.Mirror, "mirror", "mirror name",
 		"The name of the mirror. Required for all actions except --list and --describe.")
-	t.mirrorConfig = f.stringOption("mirror-config", "property file",
+	f.stringOptionVar(&t.mirrorConfig, "mirror-config", "property file",
 		"Properties file with the source cluster's configs. Required for --create. "+
 			"With --start, it overrides the stored configs for listing the source's topics.")
-	t.topics = f.stringOption("topics", "names or regex",
+	f.stringOptionVar(&t.Topics, "topics", "names or regex",
 		"Comma separated list of topic names or regular expressions, such as my-topic,orders-.*,payments. "+
 			"Required for --start, --stop, --pause, --resume and --recover.")
-	t.exclude = f.stringOption("exclude", "names or regex",
+	f.stringOptionVar(&t.Exclude, "exclude", "names or regex",
 		"Comma separated list of topic names or regular expressions that are not mirrored. Only with --start.")
-	t.asJSON = f.Bool("json", false, "Print JSON. Only with --describe.")
-	t.failed = f.Bool("failed", false,
+	f.BoolVar(&t.JSON, "json", false, "Print JSON. Only with --describe.")
+	f.BoolVar(&t.Failed, "failed", false,
 		"Show failed partitions only, with retry counter and error. Only with --describe.")
-	t.dryRun = f.Bool("dry-run", false, "Change nothing. For each partition, print what would be truncated (--start) "+
-		"or has not been mirrored yet (--stop).")
-	t.force = f.Bool("force", false, "Follow the source even if local records must be moved to quarantine. "+
+	f.BoolVar(&t.DryRun, "dry-run", false,
+		"Change nothing. For each partition, print what would be truncated (--start) "+
+			"or has not been mirrored yet (--stop).")
+	f.BoolVar(&t.Force, "force", false, "Follow the source even if local records must be moved to quarantine. "+
 		"Only with --start and --recover; needs DELETE on the topics.")
-	t.consistent = f.Bool("consistent", false,
+	f.BoolVar(&t.consistent, "consistent", false,
 		"With --stop, roll topics with transactions back to their consistent point, as kagami failover does.")
-	t.waits = f.Bool("wait", false,
+	f.BoolVar(&t.Wait, "wait", false,
 		"Wait until every partition is STOPPED (--stop) or MIRRORING (--start), and print progress to standard error.")
 	f.defaultTimeout = func() time.Duration {
-		if *t.waits {
+		if t.Wait {
 			return waitTimeout
 		}
 		return toolTimeout
@@ -132,7 +133,7 @@ func (t *mirrorsTool) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cl, err := Connect(ctx, *t.bootstrap, *t.commandConfig)
+	cl, err := Connect(ctx, t.Connection.Bootstrap, t.Connection.CommandConfig)
 	if err != nil {
 		return err
 	}
@@ -155,42 +156,42 @@ func (t *mirrorsTool) validateOptions() (action, error) {
 	switch {
 	case n != 1:
 		return a, &usageError{oneAction, true}
-	case *t.bootstrap == "":
+	case t.Connection.Bootstrap == "":
 		return a, usagef("--bootstrap-server must be specified")
-	case *t.mirror == "" && !a.noMirror:
+	case t.Mirror == "" && !a.noMirror:
 		return a, usagef("--mirror must be specified")
-	case *t.mirrorConfig == "" && a.name == "create":
+	case t.mirrorConfig == "" && a.name == "create":
 		return a, usagef("--mirror-config must be specified when creating a mirror")
-	case len(messages.ParseList(*t.topics)) == 0 && a.topicsVerb != "":
+	case len(messages.ParseList(t.Topics)) == 0 && a.topicsVerb != "":
 		return a, usagef("--topics must be specified when %s mirror topic(s)", a.topicsVerb)
-	case *t.exclude != "" && a.name != "start":
+	case t.Exclude != "" && a.name != "start":
 		return a, usagef("--exclude is only valid with --start")
-	case *t.asJSON && a.name != "describe":
+	case t.JSON && a.name != "describe":
 		return a, usagef("--json is only supported for describing mirrors")
-	case *t.failed && a.name != "describe":
+	case t.Failed && a.name != "describe":
 		return a, usagef("--failed is only supported for describing mirrors")
-	case *t.force && a.name != "start" && a.name != "recover":
+	case t.Force && a.name != "start" && a.name != "recover":
 		return a, usagef("--force is only valid with --start and --recover")
-	case *t.dryRun && a.name != "start" && a.name != "stop":
+	case t.DryRun && a.name != "start" && a.name != "stop":
 		return a, usagef("--dry-run is only valid with --start and --stop")
-	case *t.consistent && (*t.dryRun || a.name != "stop"):
+	case t.consistent && (t.DryRun || a.name != "stop"):
 		return a, usagef("--consistent is only valid with --stop, without --dry-run")
-	case *t.waits && (*t.dryRun || !startsOrStops):
+	case t.Wait && (t.DryRun || !startsOrStops):
 		return a, usagef("--wait is only valid with --start and --stop, without --dry-run")
 	}
 	return a, nil
 }
 
 func (t *mirrorsTool) create(ctx context.Context) error {
-	props, err := LoadMirrorConfig(*t.mirrorConfig, t.Err)
+	props, err := LoadMirrorConfig(t.mirrorConfig, t.Err)
 	if err != nil {
 		return err
 	}
-	if err := t.client.CreateClusterMirror(ctx, *t.mirror, ConfigPointers(props)); err != nil {
+	if err := t.client.CreateClusterMirror(ctx, t.Mirror, ConfigPointers(props)); err != nil {
 		return err
 	}
-	t.outf("Created mirror %s\n", *t.mirror)
-	WarnIfSourceUnusable(ctx, t.client, t.connection(), *t.mirror, props, t.Err)
+	t.outf("Created mirror %s\n", t.Mirror)
+	WarnIfSourceUnusable(ctx, t.client, t.Connection, t.Mirror, props, t.Err)
 	return nil
 }
 
@@ -238,34 +239,37 @@ func WarnIfSourceUnusable(
 }
 
 func (t *mirrorsTool) delete(ctx context.Context) error {
-	if err := t.client.DeleteClusterMirror(ctx, *t.mirror); err != nil {
+	if err := t.client.DeleteClusterMirror(ctx, t.Mirror); err != nil {
 		return err
 	}
-	if *t.asJSON {
-		return t.printJSON(map[string]any{"mirror": *t.mirror, "deleted": true})
+	if t.JSON {
+		return t.printJSON(map[string]any{"mirror": t.Mirror, "deleted": true})
 	}
-	t.outf("Deleted mirror %s\n", *t.mirror)
+	t.outf("Deleted mirror %s\n", t.Mirror)
 	return nil
+}
+
+// describeMirror returns the mirror that --mirror names. It has no partitions if no node reports it.
+func (t *mirrorsTool) describeMirror(ctx context.Context) (*client.DescribedMirror, error) {
+	d, err := t.client.DescribeClusterMirrors(ctx, []string{t.Mirror}, client.DescribeOptions{})
+	if err != nil {
+		return nil, err
+	}
+	m := cmp.Or(d.Mirrors[t.Mirror], &client.DescribedMirror{Name: t.Mirror})
+	return m, t.withMirrorName(m.Err)
 }
 
 // mirrorTopics returns the mirror's topics that match --topics, sorted. DescribeClusterMirrors
 // omits topics that have no partition state yet, but a failover must include them, so topics are
 // also looked up by their mirror.name config.
 func (t *mirrorsTool) mirrorTopics(ctx context.Context) ([]string, *client.DescribedMirror, error) {
-	patterns, err := messages.CompilePatterns(messages.ParseList(*t.topics))
+	patterns, err := messages.CompilePatterns(messages.ParseList(t.Topics))
 	if err != nil {
 		return nil, nil, err
 	}
-	d, err := t.client.DescribeClusterMirrors(ctx, []string{*t.mirror}, client.DescribeOptions{})
+	m, err := t.describeMirror(ctx)
 	if err != nil {
 		return nil, nil, err
-	}
-	m := d.Mirrors[*t.mirror]
-	if m == nil {
-		m = &client.DescribedMirror{Name: *t.mirror}
-	}
-	if m.Err != nil {
-		return nil, nil, t.withMirrorName(m.Err)
 	}
 	topics := map[string]struct{}{}
 	for _, p := range m.Partitions {
@@ -276,7 +280,7 @@ func (t *mirrorsTool) mirrorTopics(ctx context.Context) ([]string, *client.Descr
 		t.errf("Warning: topics that have no state yet may be missing: %v\n", err)
 	}
 	for topic, member := range members {
-		if member.Mirror == *t.mirror {
+		if member.Mirror == t.Mirror {
 			topics[topic] = struct{}{}
 		}
 	}
@@ -289,20 +293,20 @@ func (t *mirrorsTool) stop(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if *t.dryRun {
-		options := client.StopOptions{Patterns: messages.ParseList(*t.topics)}
-		return errors.Join(t.dryRunStop(ctx, topics, m), t.client.AuthorizeStop(ctx, *t.mirror, topics, options))
+	if t.DryRun {
+		options := client.StopOptions{Patterns: messages.ParseList(t.Topics)}
+		return errors.Join(t.dryRunStop(ctx, topics, m), t.client.AuthorizeStop(ctx, t.Mirror, topics, options))
 	}
 	stop := t.client.StopMirrorTopics
-	if *t.consistent {
+	if t.consistent {
 		stop = t.client.StopMirrorTopicsAtConsistentPoint
 	}
-	results, err := stop(ctx, *t.mirror, topics, messages.ParseList(*t.topics)...)
+	results, err := stop(ctx, t.Mirror, topics, messages.ParseList(t.Topics)...)
 	if err != nil {
 		return err
 	}
 	if len(topics) == 0 {
-		t.outf("No matching topics found in mirror %s. Patterns moved to its exclude list.\n", *t.mirror)
+		t.outf("No matching topics found in mirror %s. Patterns moved to its exclude list.\n", t.Mirror)
 		return nil
 	}
 	t.noteWritable(m, results.Accepted())
@@ -378,11 +382,11 @@ func (t *mirrorsTool) resume(ctx context.Context) error {
 
 func (t *mirrorsTool) recover(ctx context.Context) error {
 	send := t.client.RecoverMirrorTopics
-	if *t.force {
+	if t.Force {
 		send = t.client.ForceRecoverMirrorTopics
 	} else if t.selectsHeldPartition(ctx) {
 		t.errf("Warning: held partitions are held again a moment later unless the cause is gone; "+
-			"confirm the recovery with %s.\n", t.connection().Command("status", *t.mirror, "--wait", "1m"))
+			"confirm the recovery with %s.\n", t.Connection.Command("status", t.Mirror, "--wait", "1m"))
 	}
 	return t.applyToTopics(ctx, send, "Recovered mirroring for %d %s")
 }
@@ -402,9 +406,9 @@ func (t *mirrorsTool) applyToTopics(
 	}
 	if len(topics) == 0 {
 		//nolint:staticcheck // The capitalized message is part of the tool's stable output.
-		return fmt.Errorf("No matching topics found in mirror %s", *t.mirror)
+		return fmt.Errorf("No matching topics found in mirror %s", t.Mirror)
 	}
-	results, err := send(ctx, *t.mirror, topics)
+	results, err := send(ctx, t.Mirror, topics)
 	if err != nil {
 		return err
 	}
@@ -414,7 +418,7 @@ func (t *mirrorsTool) applyToTopics(
 // printResults prints one summary line for the accepted topics, and one line to standard error for each
 // rejected topic. format begins the summary, and takes the number of topics and the noun.
 func (t *mirrorsTool) printResults(results client.TopicResults, format string) error {
-	if *t.asJSON {
+	if t.JSON {
 		return t.printResultsJSON(results)
 	}
 	if ok := results.Accepted(); len(ok) > 0 {
@@ -422,9 +426,9 @@ func (t *mirrorsTool) printResults(results client.TopicResults, format string) e
 		if t.native {
 			noun = plural.Word(len(ok), "topic", "topics")
 		}
-		t.outf(format+" in mirror %s: [%s]\n", len(ok), noun, *t.mirror, screen.Names(ok, t.all))
+		t.outf(format+" in mirror %s: [%s]\n", len(ok), noun, t.Mirror, screen.Names(ok, t.All))
 	}
-	failed, more := screen.First(results.Failed(), t.all)
+	failed, more := screen.First(results.Failed(), t.All)
 	for _, r := range failed {
 		t.errf("%s: %s\n", r.Topic, r.Err)
 	}
@@ -443,7 +447,7 @@ func (t *mirrorsTool) printResultsAndWait(
 	ctx context.Context, results client.TopicResults, format string, state messages.State,
 ) error {
 	err := t.printResults(results, format)
-	if accepted := results.Accepted(); *t.waits && len(accepted) > 0 {
+	if accepted := results.Accepted(); t.Wait && len(accepted) > 0 {
 		if werr := t.waitForState(ctx, accepted, state); werr != nil {
 			return werr
 		}
@@ -456,7 +460,7 @@ func (t *mirrorsTool) list(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if *t.asJSON {
+	if t.JSON {
 		rows := []map[string]any{}
 		for _, m := range mirrors {
 			rows = append(rows, map[string]any{
@@ -492,13 +496,13 @@ func mirrorNotFoundError(mirror string) error {
 
 // withMirrorName adds the mirror's name to an error that lacks it.
 func (t *mirrorsTool) withMirrorName(err error) error {
-	if err == nil || strings.Contains(err.Error(), *t.mirror) {
+	if err == nil || strings.Contains(err.Error(), t.Mirror) {
 		return err
 	}
 	if isUnknownMirror(err) {
-		return fmt.Errorf("mirror %s: %w Use --list to show the existing mirrors", *t.mirror, err)
+		return fmt.Errorf("mirror %s: %w Use --list to show the existing mirrors", t.Mirror, err)
 	}
-	return fmt.Errorf("mirror %s: %w", *t.mirror, err)
+	return fmt.Errorf("mirror %s: %w", t.Mirror, err)
 }
 
 func isUnknownMirror(err error) bool { return errors.Is(err, messages.ErrUnknownMirror) }

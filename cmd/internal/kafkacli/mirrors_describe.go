@@ -44,8 +44,8 @@ type partitionJSON struct {
 
 func (t *mirrorsTool) describe(ctx context.Context) error {
 	var names []string
-	if *t.mirror != "" {
-		names = []string{*t.mirror}
+	if t.Mirror != "" {
+		names = []string{t.Mirror}
 	}
 	d, err := t.client.DescribeClusterMirrors(ctx, names, client.DescribeOptions{})
 	if err != nil {
@@ -55,8 +55,8 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are shown with state %s.\n",
 			n.Node, n.Addr, n.Err, client.StateUnavailable)
 	}
-	if *t.mirror != "" && d.Mirrors[*t.mirror] != nil && d.Mirrors[*t.mirror].Err != nil {
-		return t.withMirrorName(d.Mirrors[*t.mirror].Err)
+	if t.Mirror != "" && d.Mirrors[t.Mirror] != nil && d.Mirrors[t.Mirror].Err != nil {
+		return t.withMirrorName(d.Mirrors[t.Mirror].Err)
 	}
 	var rows []partitionRow
 	for _, name := range d.Names() {
@@ -73,13 +73,13 @@ func (t *mirrorsTool) describe(ctx context.Context) error {
 			}
 		}
 		for _, p := range d.Mirrors[name].Partitions {
-			if !*t.failed || p.State == messages.StateFailed.String() {
+			if !t.Failed || p.State == messages.StateFailed.String() {
 				rows = append(rows, partitionRow{name, p})
 			}
 		}
 	}
 	defer t.printPartitionNotes(rows)
-	if *t.asJSON {
+	if t.JSON {
 		return t.describeJSON(rows)
 	}
 	t.describeTable(rows)
@@ -102,7 +102,7 @@ func (r partitionRow) failureText() string {
 
 func (t *mirrorsTool) describeTable(rows []partitionRow) {
 	if len(rows) == 0 {
-		if *t.failed {
+		if t.Failed {
 			t.outln("No failed mirror partitions found")
 		} else {
 			t.outln("No mirror partitions found")
@@ -110,7 +110,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 		return
 	}
 	columns := describeColumns()
-	if *t.failed {
+	if t.Failed {
 		columns = append(columns, column{title: "RETRY", width: 8}, column{title: "ERROR", overflow: true})
 	}
 	var cells [][]string
@@ -118,7 +118,7 @@ func (t *mirrorsTool) describeTable(rows []partitionRow) {
 		values := []string{
 			r.mirror, r.Topic, formatNumber(r.Partition), formatNumber(r.SourceOffset),
 			formatNumber(r.DestinationOffset), formatNumber(r.Lag), r.State, formatNumber(r.RetryAttempt),
-			escape.OneLine(t.connection().Complete(r.failureText(), r.mirror)),
+			escape.OneLine(t.Connection.Complete(r.failureText(), r.mirror)),
 		}
 		cells = append(cells, values)
 	}
@@ -145,8 +145,8 @@ func (t *mirrorsTool) describeJSON(rows []partitionRow) error {
 			DestinationOffset: r.DestinationOffset, Lag: r.Lag, State: r.State, LastMirrorEpoch: r.LastMirrorEpoch,
 		}
 		p.Hold = r.Hold
-		p.Resolution = t.connection().Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
-		if *t.failed {
+		p.Resolution = t.Connection.Complete(r.Hold.Resolution(r.mirror, r.Topic), r.mirror)
+		if t.Failed {
 			p.Retry = &r.RetryAttempt
 			p.Error = &r.ErrorText
 		}

@@ -22,7 +22,7 @@ const dryRunEnd = "Dry run: nothing was changed."
 // while the source is down, by showing the last known lag and its age.
 func (t *mirrorsTool) dryRunStop(ctx context.Context, topics []string, m *client.DescribedMirror) error {
 	if len(topics) == 0 {
-		t.outf("No matching topics found in mirror %s\n%s\n", *t.mirror, dryRunEnd)
+		t.outf("No matching topics found in mirror %s\n%s\n", t.Mirror, dryRunEnd)
 		return nil
 	}
 	columns := []column{
@@ -123,8 +123,8 @@ func (t *mirrorsTool) openTransactions(ctx context.Context, topics []string) map
 // dryRunStart prints what --start would truncate on the destination. The destination cluster
 // computes this, because the tool may lack the credentials for the source.
 func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string) error {
-	options := client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: *t.force}
-	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, options)
+	options := client.StartOptions{IncludePatterns: include, ExcludePatterns: exclude, Force: t.Force}
+	plan, err := t.client.PlanMirrorStart(ctx, t.Mirror, options)
 	if err != nil {
 		return t.withMirrorName(err)
 	}
@@ -138,7 +138,7 @@ func (t *mirrorsTool) dryRunStart(ctx context.Context, include, exclude []string
 		return err
 	}
 	topics = slices.DeleteFunc(topics, func(topic string) bool { return skipped[topic] })
-	return errors.Join(t.printStartPlan(plan, skipped), t.client.AuthorizeStart(ctx, *t.mirror, topics, options))
+	return errors.Join(t.printStartPlan(plan, skipped), t.client.AuthorizeStart(ctx, t.Mirror, topics, options))
 }
 
 // printStartPlan prints the plan without the skipped topics. It fails if the start would, or if that is unknown.
@@ -146,7 +146,7 @@ func (t *mirrorsTool) printStartPlan(plan *client.Plan, skipped map[string]bool)
 	for _, n := range plan.Unreachable {
 		t.errf("Warning: node %d (%s) did not respond: %v. Its partitions are missing.\n", n.Node, n.Addr, n.Err)
 	}
-	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 && !*t.asJSON {
+	if len(plan.Partitions) == 0 && len(plan.Unreachable) == 0 && !t.JSON {
 		t.outf("No matching topics found yet.\n%s\n", dryRunEnd)
 		return nil
 	}
@@ -171,10 +171,10 @@ func (t *mirrorsTool) printStartPlan(plan *client.Plan, skipped map[string]bool)
 			"reason": p.Reason, "unknown": p.Unknown, "refused": p.Refused,
 		})
 	}
-	if *t.asJSON {
+	if t.JSON {
 		return errors.Join(t.printJSON(rows), sum.checkStartable(len(plan.Unreachable)))
 	}
-	shown, more := screen.Worst(plan.Partitions, t.all, func(p messages.PlannedStart) []int64 {
+	shown, more := screen.Worst(plan.Partitions, t.All, func(p messages.PlannedStart) []int64 {
 		return []int64{screen.If(p.Refused || p.Unknown), p.Records}
 	})
 	for _, p := range shown {

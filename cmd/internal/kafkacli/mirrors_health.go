@@ -31,7 +31,7 @@ func (t *mirrorsTool) printPartitionNotes(rows []partitionRow) {
 		case r.Stale:
 			warnings = append(warnings,
 				fmt.Sprintf("Warning: the lag of %s is unknown: %s. %s", name, escape.OneLine(r.ErrorText), last))
-		case r.Stop != nil && !*t.asJSON:
+		case r.Stop != nil && !t.JSON:
 			stops = append(stops, fmt.Sprintf("%s was stopped: %s.", name, r.Stop))
 		}
 	}

@@ -37,7 +37,7 @@ func (t *mirrorsTool) skipRetired(ctx context.Context, topics, include, exclude 
 		t.errf("Warning: skipping %s switched over or retired and %s writable here. "+
 			"To make one read-only and mirror it again, name it exactly in --topics: %s\n",
 			plural.Phrase(len(skipped), "topic that was", "topics that were"), plural.Word(len(skipped), "is", "are"),
-			screen.Names(slices.Sorted(maps.Keys(skipped)), t.all))
+			screen.Names(slices.Sorted(maps.Keys(skipped)), t.All))
 	}
 	return skipped, nil
 }
@@ -80,7 +80,7 @@ func (t *mirrorsTool) findRetiredWritable(ctx context.Context, topics []string) 
 // findFailbacks returns the selected topics that the source has mirrored from this cluster since they were
 // stopped here. It omits a topic if that cannot be determined, so that a retired topic stays writable.
 func (t *mirrorsTool) findFailbacks(ctx context.Context, include, exclude []string) (topics []string) {
-	plan, err := t.client.PlanMirrorStart(ctx, *t.mirror, client.StartOptions{
+	plan, err := t.client.PlanMirrorStart(ctx, t.Mirror, client.StartOptions{
 		IncludePatterns: include,
 		ExcludePatterns: exclude,
 	})

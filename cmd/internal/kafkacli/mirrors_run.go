@@ -23,32 +23,13 @@ type MirrorOptions struct {
 // RunMirrorAction runs an action of kafka-cluster-mirrors other than create and stop, such as "pause",
 // for kagami mirror. It never connects to the source. The caller validates the options.
 func RunMirrorAction(ctx context.Context, c *client.Client, name string, o MirrorOptions, s Streams) error {
-	t := newMirrorsTool(s)
-	t.client = c
-	t.source = nil
-	t.native = true
-	t.all = o.All
-	t.bootstrap = &o.Connection.Bootstrap
-	t.commandConfig = &o.Connection.CommandConfig
-	t.mirror = &o.Mirror
-	t.topics = &o.Topics
-	t.exclude = &o.Exclude
-	t.asJSON = &o.JSON
-	t.failed = &o.Failed
-	t.dryRun = &o.DryRun
-	t.waits = &o.Wait
-	t.force = &o.Force
+	t := &mirrorsTool{Streams: s, MirrorOptions: o, client: c, pollInterval: waitPollInterval, native: true}
 	actions := mirrorActions()
 	err := actions[slices.IndexFunc(actions, func(a action) bool { return a.name == name })].run(t, ctx)
 	if errors.Is(err, errPrinted) {
 		return fmt.Errorf("could not %s all topics", name)
 	}
 	return err
-}
-
-// connection returns the connection for the commands that the output recommends.
-func (t *mirrorsTool) connection() protection.Connection {
-	return protection.Connection{Bootstrap: *t.bootstrap, CommandConfig: *t.commandConfig}
 }
 
 // printJSON writes v to standard output as one line.
@@ -67,7 +48,7 @@ func (t *mirrorsTool) printResultsJSON(results client.TopicResults) error {
 		rejected[r.Topic] = r.Err.Error()
 	}
 	err := t.printJSON(map[string]any{
-		"mirror":   *t.mirror,
+		"mirror":   t.Mirror,
 		"topics":   append([]string{}, results.Accepted()...),
 		"rejected": rejected,
 	})

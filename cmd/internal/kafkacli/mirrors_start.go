@@ -18,6 +18,7 @@ import (
 	"kagami/fetch"
 	"kagami/internal/plural"
 	"kagami/messages"
+	"kagami/messages/wire"
 )
 
 // sourceTimeout bounds one request to the source.
@@ -84,16 +85,16 @@ func ExplainMirrorConfigError(ctx context.Context, c *client.Client, err error) 
 }
 
 func (t *mirrorsTool) start(ctx context.Context) error {
-	configs, secretKeys, err := StoredConfigs(ctx, t.client, *t.mirror)
+	configs, secretKeys, err := StoredConfigs(ctx, t.client, t.Mirror)
 	if err != nil {
 		return err
 	}
-	include := messages.ParseList(*t.topics)
-	exclude := messages.ParseList(*t.exclude)
-	if *t.dryRun {
+	include := messages.ParseList(t.Topics)
+	exclude := messages.ParseList(t.Exclude)
+	if t.DryRun {
 		return t.dryRunStart(ctx, include, exclude)
 	}
-	patterns, err := t.client.MirrorPatterns(ctx, *t.mirror, configs)
+	patterns, err := t.client.MirrorPatterns(ctx, t.Mirror, configs)
 	if err != nil {
 		return err
 	}
@@ -121,15 +122,15 @@ func (t *mirrorsTool) start(ctx context.Context) error {
 	}
 	topics = slices.DeleteFunc(topics, func(topic string) bool { return skipped[topic] })
 	slices.Sort(topics)
-	results, err := t.client.StartMirrorTopics(ctx, *t.mirror, topics, client.StartOptions{
-		IncludePatterns: include, ExcludePatterns: exclude, TopicMetadata: meta, Force: *t.force,
+	results, err := t.client.StartMirrorTopics(ctx, t.Mirror, topics, client.StartOptions{
+		IncludePatterns: include, ExcludePatterns: exclude, TopicMetadata: meta, Force: t.Force,
 	})
 	if err != nil {
 		return err
 	}
 	t.acceptRunning(ctx, results)
 	t.warnStillMirrored(ctx, exclude)
-	if len(topics) == 0 && !*t.asJSON {
+	if len(topics) == 0 && !t.JSON {
 		t.printNothingStarted(len(skipped), excluded, selector.Exclude)
 		return nil
 	}
@@ -150,7 +151,7 @@ func (t *mirrorsTool) printTruncations(results client.TopicResults) {
 		}
 		records += max(0, r.RemovedRecords)
 	}
-	shown, more := screen.Worst(affected, t.all, func(r client.TopicResult) []int64 {
+	shown, more := screen.Worst(affected, t.All, func(r client.TopicResult) []int64 {
 		return []int64{r.RemovedRecords}
 	})
 	for _, r := range shown {
@@ -179,7 +180,7 @@ func (t *mirrorsTool) acceptRunning(ctx context.Context, results client.TopicRes
 	members, _ := t.client.MirrorTopics(ctx) // without them, the errors stand
 	for i, r := range results {
 		if errors.Is(r.Err, messages.ErrTopicInMirror) &&
-			members[r.Topic] == (client.Membership{Mirror: *t.mirror, Desired: messages.DesiredActive}) {
+			members[r.Topic] == (client.Membership{Mirror: t.Mirror, Desired: messages.DesiredActive}) {
 			results[i].Err = nil
 		}
 	}
@@ -191,7 +192,7 @@ func (t *mirrorsTool) printNothingStarted(skipped int, excluded []string, exclud
 	if skipped > 0 {
 		outcome = "No topic was started."
 	}
-	t.outf("%s Patterns saved to mirror %s for auto-discovery.\n", outcome, *t.mirror)
+	t.outf("%s Patterns saved to mirror %s for auto-discovery.\n", outcome, t.Mirror)
 	if len(excluded) > 0 {
 		t.errf("Warning: %s, such as %s, but the mirror's %s excludes %s: %s. Change it with kafka-configs.\n",
 			plural.Phrase(len(excluded), "topic matches", "topics match"), slices.Min(excluded),
@@ -209,7 +210,7 @@ func (t *mirrorsTool) warnStillMirrored(ctx context.Context, exclude []string) {
 	members, _ := t.client.MirrorTopics(ctx) // the start has succeeded, with or without this warning
 	var topics []string
 	for name, m := range members {
-		if m.Mirror == *t.mirror && m.Desired != messages.DesiredStopped && patterns.Match(name) {
+		if m.Mirror == t.Mirror && m.Desired != messages.DesiredStopped && patterns.Match(name) {
 			topics = append(topics, name)
 		}
 	}
@@ -228,8 +229,8 @@ func (t *mirrorsTool) sourceTopics(
 	ctx context.Context, stored map[string]string, secretKeys, include []string,
 ) (map[string]client.TopicMetadata, error) {
 	connection := maps.Clone(stored)
-	if *t.mirrorConfig != "" {
-		props, err := loadClientProperties(*t.mirrorConfig)
+	if t.mirrorConfig != "" {
+		props, err := loadClientProperties(t.mirrorConfig)
 		if err != nil {
 			return nil, err
 		}
@@ -240,9 +241,9 @@ func (t *mirrorsTool) sourceTopics(
 		return !given
 	}
 	if t.source == nil || slices.ContainsFunc(secretKeys, isMissing) {
-		return t.client.SourceTopics(ctx, *t.mirror, include)
+		return t.client.SourceTopics(ctx, t.Mirror, include)
 	}
-	src, err := t.source(ctx, *t.mirror, connection)
+	src, err := t.source(ctx, t.Mirror, connection)
 	if err != nil {
 		return nil, err
 	}
@@ -260,16 +261,14 @@ func (t *mirrorsTool) sourceTopics(
 	return topics, nil
 }
 
-// describeResource returns the given configs of one resource, or all configs if keys
-// is empty. A Kafka error code is returned as a *wire.Error.
+// describeResource returns the configs of one resource. A Kafka error code is returned as a *wire.Error.
 func describeResource(
-	ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool, keys ...string,
+	ctx context.Context, cl kmsg.Requestor, typ messages.ResourceType, name string, synonyms bool,
 ) ([]kmsg.DescribeConfigsResponseResourceConfig, error) {
 	req := kmsg.NewPtrDescribeConfigsRequest()
 	res := kmsg.NewDescribeConfigsRequestResource()
 	res.ResourceType = kmsg.ConfigResourceType(typ)
 	res.ResourceName = name
-	res.ConfigNames = keys
 	req.Resources = append(req.Resources, res)
 	req.IncludeSynonyms = synonyms
 	resp, err := req.RequestWith(ctx, cl)
@@ -280,5 +279,5 @@ func describeResource(
 		return nil, fmt.Errorf("describe configs of %s: expected 1 result, got %d", name, len(resp.Resources))
 	}
 	r := resp.Resources[0]
-	return r.Configs, responseError(r.ErrorCode, r.ErrorMessage)
+	return r.Configs, wire.ResponseError(r.ErrorCode, r.ErrorMessage)
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"kagami/client"
+	"kagami/internal/clock"
 	"kagami/internal/plural"
 	"kagami/messages"
 )
@@ -46,12 +46,8 @@ func (t *mirrorsTool) waitForState(ctx context.Context, topics []string, state m
 				plural.Phrase(now.failed, "partition is", "partitions are"), now.example)
 		}
 		last = now
-		timer := time.NewTimer(t.pollInterval)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
-			return last.explain(state, context.Cause(ctx))
+		if err := (clock.Wall{}).Sleep(ctx, t.pollInterval); err != nil {
+			return last.explain(state, err)
 		}
 	}
 }
@@ -72,16 +68,9 @@ func (t *mirrorsTool) countPartitionStates(
 	ctx context.Context, topics map[string]struct{}, state messages.State,
 ) (waitCount, error) {
 	var n waitCount
-	d, err := t.client.DescribeClusterMirrors(ctx, []string{*t.mirror}, client.DescribeOptions{})
+	m, err := t.describeMirror(ctx)
 	if err != nil {
 		return n, err
-	}
-	m := d.Mirrors[*t.mirror]
-	if m == nil {
-		return n, nil
-	}
-	if m.Err != nil {
-		return n, t.withMirrorName(m.Err)
 	}
 	for _, p := range m.Partitions {
 		if _, wanted := topics[p.Topic]; !wanted {
