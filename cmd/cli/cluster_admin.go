@@ -12,14 +12,6 @@ import (
 	"kagami/messages/wire"
 )
 
-// responseError converts a response's error code and optional message to an error, or to nil.
-func responseError(code int16, message *string) error {
-	if message == nil {
-		message = new("")
-	}
-	return wire.ErrorForCode(code, *message)
-}
-
 func unregisterCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unregister NODE", Short: "Remove a stopped node from the cluster for good", Args: oneArg("the node's ID"),
@@ -39,7 +31,7 @@ func unregisterCommand() *cobra.Command {
 		}
 		resp, err := (&kmsg.UnregisterBrokerRequest{BrokerID: int32(id)}).RequestWith(cmd.Context(), cl)
 		if err == nil {
-			err = responseError(resp.ErrorCode, resp.ErrorMessage)
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		if err != nil {
 			return fmt.Errorf("unregister node %d: %w", id, err)
@@ -76,10 +68,10 @@ func moveCommand() *cobra.Command {
 		}}
 		resp, err := req.RequestWith(cmd.Context(), cl)
 		if err == nil {
-			err = responseError(resp.ErrorCode, resp.ErrorMessage)
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 			for _, t := range resp.Topics {
 				for _, p := range t.Partitions {
-					err = errors.Join(err, responseError(p.ErrorCode, p.ErrorMessage))
+					err = errors.Join(err, wire.ResponseError(p.ErrorCode, p.ErrorMessage))
 				}
 			}
 		}
@@ -124,9 +116,9 @@ func mirroringCommand() *cobra.Command {
 		req.FeatureUpdates = append(req.FeatureUpdates, update)
 		resp, err := req.RequestWith(cmd.Context(), cl)
 		if err == nil {
-			err = responseError(resp.ErrorCode, resp.ErrorMessage)
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 			for _, r := range resp.Results {
-				err = errors.Join(err, responseError(r.ErrorCode, r.ErrorMessage))
+				err = errors.Join(err, wire.ResponseError(r.ErrorCode, r.ErrorMessage))
 			}
 		}
 		if err != nil {

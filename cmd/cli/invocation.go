@@ -54,7 +54,7 @@ func auditName(cmd *cobra.Command) string {
 	case "mirror start", "mirror pause", "mirror resume":
 		return ""
 	case "failover":
-		if undoes, _ := cmd.Flags().GetBool("undo"); undoes {
+		if isSet(cmd, "undo") {
 			return string(messages.ActionUndo)
 		}
 		if cmd.Flags().Changed("at") {

@@ -140,10 +140,7 @@ func kafkaToolCommands() (commands []*cobra.Command) {
 			Use: name, Short: tool.short, DisableFlagParsing: true,
 			Example: "  " + name + " --help",
 			RunE: func(cmd *cobra.Command, args []string) error {
-				return exitError(tool.run(cmd.Context(), args, kafkacli.Streams{
-					Out: cmd.OutOrStdout(),
-					Err: cmd.ErrOrStderr(),
-				}))
+				return exitError(tool.run(cmd.Context(), args, toolStreams(cmd)))
 			},
 		})
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
@@ -77,18 +78,13 @@ func (m *mirrorCommands) command(
 	return &cobra.Command{
 		Use: name, Short: short, Args: noArgs,
 		Example: strings.TrimRight("  kagami mirror "+name+" "+exampleOptions, " "),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			cl, err := m.conn.open(cmd.Context())
-			if err != nil {
-				return err
-			}
-			defer cl.Close()
+		RunE: m.conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) error {
 			return run(cmd, client.Wrap(cl))
-		},
+		}),
 	}
 }
 
-func mirrorStreams(cmd *cobra.Command) kafkacli.Streams {
+func toolStreams(cmd *cobra.Command) kafkacli.Streams {
 	return kafkacli.Streams{Out: cmd.OutOrStdout(), Err: cmd.ErrOrStderr()}
 }
 
@@ -102,7 +98,7 @@ func (m *mirrorCommands) action(name, short, exampleOptions string) *cobra.Comma
 func (m *mirrorCommands) runAction(cmd *cobra.Command, c *client.Client, name string) error {
 	m.All = showsAll(cmd)
 	m.Connection = m.conn.forAdvice()
-	return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, mirrorStreams(cmd))
+	return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, toolStreams(cmd))
 }
 
 // actionOnOne is like action, for an action on one mirror.

@@ -62,7 +62,7 @@ sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule require
 				Request: frame[12:],
 			}).RequestWith(ctx, b.mirrors.Kgo())
 			require.NoError(t, err)
-			return responseError(resp.ErrorCode, resp.ErrorMessage)
+			return wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		const notRelayed = "does not relay this request"
 		require.NoError(t, fetch("t"))

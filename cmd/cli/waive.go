@@ -2,9 +2,9 @@ package cli
 
 import (
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/client"
 	"kagami/client/failover"
@@ -28,13 +28,7 @@ A waived risk stays in kagami status as a note. The names are stored in the mirr
 	fs := cmd.Flags()
 	mirror := fs.String("mirror", "", "the mirror; required if the cluster has several")
 	revoke := fs.Bool("revoke", false, "remove the waivers instead")
-	addTimeoutFlag(cmd, time.Minute)
-	cmd.RunE = func(cmd *cobra.Command, names []string) error {
-		cl, err := conn.open(cmd.Context())
-		if err != nil {
-			return err
-		}
-		defer cl.Close()
+	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, names []string) error {
 		change := failover.Waive
 		done := "Waived"
 		if *revoke {
@@ -46,6 +40,6 @@ A waived risk stays in kagami status as a note. The names are stored in the mirr
 		}
 		printf(cmd.OutOrStdout(), "%s: %s\n", done, escape.OneLine(strings.Join(names, ", ")))
 		return nil
-	}
+	})
 	return cmd
 }
