@@ -51,21 +51,16 @@ func (s *Server) handleStopMirrorTopics(ctx context.Context, r *request) reply {
 	if err == nil {
 		items, err = s.submitMirrorTopicChange(ctx, r, req.MirrorName, topics, stop)
 	}
-	a := newTopicsResponse(r, req.MirrorName, topics, items, err)
-	resp := wire.NewPtrStopMirrorTopicsResponse()
-	resp.ErrorCode = a.code
-	resp.ErrorMessage = a.message
-	resp.MirrorName = a.mirror
-	for _, t := range a.topics {
-		result := wire.StopMirrorTopicsResponseTopicResult{Name: t.Name, ErrorCode: t.ErrorCode}
+	resp := newStopResponse(r, req.MirrorName, topics, items, err)
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
 		if was := before.Topic(t.Name); t.ErrorCode == 0 && was != nil && was.Desired != messages.DesiredStopped {
-			result.OffsetsAgeMs = -1
+			t.OffsetsAgeMs = -1
 			if o, ok := offsets[t.Name]; ok {
-				result.FinalOffsetSync = o.Final
-				result.OffsetsAgeMs = max(1, o.Age.Milliseconds())
+				t.FinalOffsetSync = o.Final
+				t.OffsetsAgeMs = max(1, o.Age.Milliseconds())
 			}
 		}
-		resp.Topics = append(resp.Topics, result)
 	}
 	return respond(resp)
 }
@@ -88,6 +83,12 @@ func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string
 		}
 		items, err = s.submitMirrorTopicChange(ctx, r, mirror, topics, cmd)
 	}
+	return respond(newStopResponse(r, mirror, topics, items, err))
+}
+
+func newStopResponse(
+	r *request, mirror string, topics []messages.MirrorTopic, items []messages.Item, err error,
+) *wire.StopMirrorTopicsResponse {
 	a := newTopicsResponse(r, mirror, topics, items, err)
 	resp := wire.NewPtrStopMirrorTopicsResponse()
 	resp.ErrorCode = a.code
@@ -99,7 +100,7 @@ func (s *Server) quarantineTopics(ctx context.Context, r *request, mirror string
 			ErrorCode: t.ErrorCode,
 		})
 	}
-	return respond(resp)
+	return resp
 }
 
 // newerOffsets returns the topics whose group offsets need not wait for the consistent point.

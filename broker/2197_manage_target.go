@@ -33,10 +33,21 @@ func (s *Server) handleManageTarget(ctx context.Context, r *request) reply {
 
 func (s *Server) manageTarget(ctx context.Context, r *request) (none messages.TargetReport, _ error) {
 	var req messages.TargetRequest
-	err := decodeStrictly(r.body.(*wire.ManageTargetRequest).Request, targetRequestBytesMax, &req)
+	invalid := decodeStrictly(r.body.(*wire.ManageTargetRequest).Request, targetRequestBytesMax, &req)
+	op := OpAlter
+	if req.Action == messages.TargetStatus {
+		op = OpDescribe
+	}
 	starts := req.Action == messages.TargetPlan || req.Action == messages.TargetAdd || req.Action == messages.TargetUndo
-	if err := s.checkTargetRequest(r, req.Action == messages.TargetStatus, starts, err); err != nil {
-		return none, err
+	switch {
+	case !s.allowedCluster(r, op):
+		return none, r.deniedCluster(op)
+	case invalid != nil:
+		return none, fmt.Errorf("%w: decode target request: %w", messages.ErrInvalidRequest, invalid)
+	case starts: // a running one must remain controllable after mirroring has been disabled
+		if err := s.checkMirroringEnabled(); err != nil {
+			return none, err
+		}
 	}
 	return s.deps.Targets.Handle(ctx, targetRequester(r.requester, req), req)
 }
@@ -59,23 +70,6 @@ func targetRequester(who messages.Requester, req messages.TargetRequest) message
 	v.Accepted = slices.Concat(accepted, req.AcceptRisks, v.Accepted)
 	who.Invocation = new(v.Sanitized())
 	return who
-}
-
-// checkTargetRequest returns an error unless a request may be carried out. invalid is the error of decoding it.
-func (s *Server) checkTargetRequest(r *request, onlyReads, starts bool, invalid error) error {
-	op := OpAlter
-	if onlyReads {
-		op = OpDescribe
-	}
-	switch {
-	case !s.allowedCluster(r, op):
-		return r.deniedCluster(op)
-	case invalid != nil:
-		return fmt.Errorf("%w: decode target request: %w", messages.ErrInvalidRequest, invalid)
-	case starts: // a running one must remain controllable after mirroring has been disabled
-		return s.checkMirroringEnabled()
-	}
-	return nil
 }
 
 // decodeStrictly rejects unknown fields, so that a node never ignores a newer client's option.
