@@ -98,9 +98,11 @@ func (b Batch) Mirrors() []string {
 
 // Describe returns the changes of a mirror that the audit trail keeps.
 func (b Batch) Describe(mirror string) []messages.AuditChange {
-	out := slices.Concat(b.ofMirror(mirror), b.ofReturn(mirror), b.ofTarget(mirror))
 	before := b.step.Delta.Old
 	now := b.step.Delta.New
+	out := b.ofMirror(mirror)
+	out = append(out, b.ofTarget(before.Return(mirror), now.Return(mirror))...)
+	out = append(out, b.ofTarget(before.Target(mirror), now.Target(mirror))...)
 	out = append(out, ofFeed(before.Target(mirror), now.Target(mirror))...)
 	out = append(out, ofFeed(before.Return(mirror), now.Return(mirror))...)
 	for _, name := range b.topics[mirror] {

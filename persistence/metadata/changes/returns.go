@@ -4,28 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"kagami/messages"
 	"kagami/persistence/metadata"
 )
-
-func (b Batch) ofReturn(mirror string) []change {
-	before := b.step.Delta.Old.Return(mirror)
-	now := b.step.Delta.New.Return(mirror)
-	if now == nil || now == before {
-		return nil
-	}
-	before = earlier(before, now)
-	details := b.describeTarget(before, now)
-	c := change{Kind: messages.AuditReturn, Detail: strings.Join(details, "; ")}
-	c.From, c.To = returnState(before), returnState(now)
-	out := ofTargetTopics(before, now)
-	if c.From != c.To || c.Detail != "" {
-		out = append(out, c)
-	}
-	return out
-}
 
 func (b Batch) ofReturnedPartitions(mirror string) (out []change) {
 	before := b.step.Delta.Old.Return(mirror)

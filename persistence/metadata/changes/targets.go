@@ -11,18 +11,18 @@ import (
 	"kagami/persistence/metadata"
 )
 
-func (b Batch) ofTarget(mirror string) []change {
-	before := b.step.Delta.Old.Target(mirror)
-	now := b.step.Delta.New.Target(mirror)
+// ofTarget describes a standing target or a return. Either state may be nil.
+func (b Batch) ofTarget(before, now *metadata.Target) []change {
 	if now == nil || now == before {
 		return nil
 	}
 	before = earlier(before, now)
-	out := ofTargetTopics(before, now)
-	c := change{
-		Kind: messages.AuditTarget, From: string(before.Phase), To: string(now.Phase),
-		Detail: strings.Join(b.describeTarget(before, now), "; "),
+	c := change{Kind: messages.AuditTarget, From: string(before.Phase), To: string(now.Phase)}
+	if now.Return != nil {
+		c = change{Kind: messages.AuditReturn, From: returnState(before), To: returnState(now)}
 	}
+	c.Detail = strings.Join(b.describeTarget(before, now), "; ")
+	out := ofTargetTopics(before, now)
 	if c.From != c.To || c.Detail != "" {
 		out = append(out, c)
 	}
