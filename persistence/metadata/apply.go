@@ -33,18 +33,17 @@ func (i *Image) Apply(base int64, records []Record) (Delta, error) {
 // builder derives a new Image from an old one by copy-on-write. The fields named copied* track
 // which parts the builder has already cloned and may therefore modify.
 type builder struct {
-	old             *Image
-	img             *Image
-	delta           Delta
-	copiedTopics    map[*Topic]copiedParts
-	copiedTopicMaps bool
-	copiedNodes     bool
-	copiedMirrors   map[string]*Mirror
-	copiedBrokers   copiedConfigs
-	copiedGroups    copiedConfigs
-	copiedScram     bool
-	copiedOwners    bool
-	copiedMetrics   copiedConfigs
+	old           *Image
+	img           *Image
+	delta         Delta
+	copiedTopics  map[*Topic]copiedParts // nil until the maps of all topics have been cloned
+	copiedNodes   bool
+	copiedMirrors map[string]*Mirror
+	copiedBrokers copiedConfigs
+	copiedGroups  copiedConfigs
+	copiedScram   bool
+	copiedOwners  bool
+	copiedMetrics copiedConfigs
 
 	copiedQuarantined bool
 	copiedEvents      bool
@@ -410,10 +409,9 @@ func (b *builder) mutableTopic(id messages.TopicID, partitions bool) (*Topic, er
 }
 
 func (b *builder) copyTopicMaps() {
-	if b.copiedTopicMaps {
+	if b.copiedTopics != nil {
 		return
 	}
-	b.copiedTopicMaps = true
 	b.copiedTopics = make(map[*Topic]copiedParts)
 	if b.img.topics == nil {
 		b.img.topics = make(map[string]*Topic)
@@ -437,17 +435,15 @@ func (b *builder) markTopicChanged(topic string) { b.delta.Topics[topic] = struc
 func (b *builder) finish(offset int64) Delta {
 	b.img.offset = offset
 	if len(b.delta.Topics) > 0 {
-		b.img.sorted = mergeSorted(b.old.sorted, b.delta.Topics, func(t *Topic) string { return t.Name },
-			func(name string) *Topic { return b.img.topics[name] })
+		b.img.sorted = mergeByName(b.old.sorted, b.delta.Topics, compareTopic, b.img.Topic)
 	}
 	if len(b.copiedMirrors) > 0 {
-		b.img.mirrors = mergeSorted(b.old.mirrors, b.delta.Mirrors, func(m *Mirror) string { return m.Name },
-			func(name string) *Mirror {
-				if m := b.copiedMirrors[name]; len(m.Configs) > 0 {
-					return m
-				}
-				return nil // the mirror's last config was deleted, which deletes the mirror
-			})
+		b.img.mirrors = mergeByName(b.old.mirrors, b.delta.Mirrors, compareMirror, func(name string) *Mirror {
+			if m := b.copiedMirrors[name]; len(m.Configs) > 0 {
+				return m
+			}
+			return nil // the mirror's last config was deleted, which deletes the mirror
+		})
 	}
 	b.img.acls = mergeChanges(b.old.acls, b.acls, messages.ACL.Compare, compareACL)
 	b.img.quotas = mergeChanges(b.old.quotas, b.quotas, messages.QuotaEntity.Compare, compareQuota)
@@ -455,33 +451,19 @@ func (b *builder) finish(offset int64) Delta {
 	return b.delta
 }
 
-// mergeSorted returns an updated copy of a list that is sorted by name. Each name in touched gets
+// mergeByName returns an updated copy of a list that is sorted by name. Each name in touched gets
 // the element that lookup returns, or is left out if lookup returns nil.
-func mergeSorted[T any](old []*T, touched map[string]struct{}, name func(*T) string, lookup func(string) *T) []*T {
-	out := make([]*T, 0, len(old)+len(touched))
-	for _, o := range old {
-		if _, ok := touched[name(o)]; !ok {
-			out = append(out, o)
+func mergeByName[T any](
+	old []*T, touched map[string]struct{}, compare func(*T, string) int, lookup func(string) *T,
+) []*T {
+	changes := make(map[string]**T, len(touched))
+	for name := range touched {
+		changes[name] = nil
+		if element := lookup(name); element != nil {
+			changes[name] = &element
 		}
 	}
-	kept := len(out)
-	for n := range touched {
-		if t := lookup(n); t != nil {
-			out = append(out, t)
-		}
-	}
-	byName := func(a, b *T) int { return cmp.Compare(name(a), name(b)) }
-	if len(out)-kept > 64 {
-		slices.SortFunc(out, byName)
-		return out
-	}
-	added := slices.Clone(out[kept:])
-	out = out[:kept]
-	for _, t := range added {
-		at, _ := slices.BinarySearchFunc(out, t, byName)
-		out = slices.Insert(out, at, t)
-	}
-	return out
+	return mergeChanges(old, changes, cmp.Compare, compare)
 }
 
 // mergeChanges returns a copy of a sorted list in which the element of each key in changes is set, or

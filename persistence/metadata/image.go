@@ -361,6 +361,8 @@ type Delta struct {
 	Secrets, Rekeyed bool
 }
 
+func compareTopic(t *Topic, name string) int { return cmp.Compare(t.Name, name) }
+
 func compareMirror(m *Mirror, name string) int { return cmp.Compare(m.Name, name) }
 
 func compareNode(n messages.Node, id messages.NodeID) int { return cmp.Compare(n.ID, id) }

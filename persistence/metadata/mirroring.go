@@ -99,21 +99,22 @@ func (b *builder) setTopicStart(r *wire.TopicStartRecord) error {
 	if r.HasSourceTopicID {
 		t.Start.SourceID = new(r.SourceTopicID)
 	}
-	if r.Check != "" {
-		if err := json.Unmarshal([]byte(r.Check), &t.Start.Check); err != nil {
-			return fmt.Errorf("%w: check of topic %s: %w", ErrBadRecord, t.Name, err)
-		}
+	if err := decodeTopicField(t, "check", r.Check, &t.Start.Check); err != nil {
+		return err
 	}
-	if r.Deletion != "" {
-		if err := json.Unmarshal([]byte(r.Deletion), &t.Start.Deletion); err != nil {
-			return fmt.Errorf("%w: deletion of topic %s: %w", ErrBadRecord, t.Name, err)
-		}
+	if err := decodeTopicField(t, "deletion", r.Deletion, &t.Start.Deletion); err != nil {
+		return err
 	}
-	if r.Reversal == "" {
+	return decodeTopicField(t, "reversal", r.Reversal, &t.Start.Reversal)
+}
+
+// decodeTopicField decodes a record's field that has JSON, unless it is empty.
+func decodeTopicField(t *Topic, field, text string, into any) error {
+	if text == "" {
 		return nil
 	}
-	if err := json.Unmarshal([]byte(r.Reversal), &t.Start.Reversal); err != nil {
-		return fmt.Errorf("%w: reversal of topic %s: %w", ErrBadRecord, t.Name, err)
+	if err := json.Unmarshal([]byte(text), into); err != nil {
+		return fmt.Errorf("%w: %s of topic %s: %w", ErrBadRecord, field, t.Name, err)
 	}
 	return nil
 }
@@ -192,13 +193,7 @@ func (b *builder) setTopicStop(r *wire.TopicStopRecord) error {
 		RewindTo: r.RewindToMs, Kept: r.Kept, AcceptsLoss: r.AcceptsLoss, Reclaimed: r.Reclaimed,
 		MetadataOffset: r.MetadataOffset,
 	}
-	if r.OldSource == "" {
-		return nil
-	}
-	if err := json.Unmarshal([]byte(r.OldSource), &t.Stop.OldSource); err != nil {
-		return fmt.Errorf("%w: old source of topic %s: %w", ErrBadRecord, t.Name, err)
-	}
-	return nil
+	return decodeTopicField(t, "old source", r.OldSource, &t.Stop.OldSource)
 }
 
 // SharesSourceWith reports whether two mirrors copy from the same cluster. Until both have reached their

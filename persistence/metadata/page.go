@@ -82,24 +82,15 @@ func (s *Store) ReadPage(req PageRequest) (Page, error) {
 	case req.Offset < kept:
 		err = s.readSegmentFilePage(files, req, kept, &page)
 	default:
-		err = readLogPage(log, req, &page)
+		if page.Batches, err = persistence.ReadBatches(log, req.Offset, req.BytesMax, page.End); err != nil {
+			err = fmt.Errorf("read metadata log: %w", err)
+		}
 	}
 	if err != nil {
 		return Page{}, err
 	}
 	page.Batches, err = redactSecrets(page.Batches)
 	return page, err
-}
-
-func readLogPage(log persistence.Log, req PageRequest, page *Page) error {
-	chunk, err := log.Read(req.Offset, req.BytesMax, page.End, true)
-	if err != nil {
-		return fmt.Errorf("read metadata log: %w", err)
-	}
-	defer chunk.Release()
-	b, err := chunk.ReadAll()
-	page.Batches = slices.Clone(b)
-	return err
 }
 
 // logFile is a segment file of the metadata log.

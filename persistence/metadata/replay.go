@@ -38,14 +38,8 @@ func (s *Store) load(ctx context.Context) error {
 	}
 	s.image.Store(img)
 	s.applied = img.Offset()
-	for {
-		more, err := s.applyNextChunk(ctx)
-		if err != nil {
-			return err
-		}
-		if !more {
-			break
-		}
+	if err := s.catchUp(ctx); err != nil {
+		return err
 	}
 	left, err := s.hasOutdatedSecrets()
 	if left {
@@ -66,22 +60,25 @@ func (s *Store) run(ctx context.Context) {
 		case <-s.wake:
 		}
 		s.sendInitial()
-		for {
-			more, err := s.applyNextChunk(ctx)
-			if err != nil {
-				s.fail(err)
-				if ctx.Err() == nil {
-					s.log.Error("cannot apply the metadata log; metadata on this node no longer updates",
-						zap.Error(err))
-					s.opts.Failed(err)
-				}
-				return
+		if err := s.catchUp(ctx); err != nil {
+			s.fail(err)
+			if ctx.Err() == nil {
+				s.log.Error("cannot apply the metadata log; metadata on this node no longer updates",
+					zap.Error(err))
+				s.opts.Failed(err)
 			}
-			if !more {
-				break
-			}
+			return
 		}
 		s.snapshotIfDue(ctx)
+	}
+}
+
+// catchUp applies the log up to the high watermark.
+func (s *Store) catchUp(ctx context.Context) error {
+	for {
+		if more, err := s.applyNextChunk(ctx); err != nil || !more {
+			return err
+		}
 	}
 }
 

@@ -40,9 +40,10 @@ type Routes struct {
 
 // syncFilters selects what a mirror copies.
 type syncFilters struct {
-	acls                                  config.ACLRules
-	quotas, users                         bool
-	excludedUsers, groups, excludedGroups *messages.Patterns
+	acls          config.ACLRules
+	quotas, users bool
+	excludedUsers *messages.Patterns
+	groups        func(name string) bool
 }
 
 // NewRoutes returns the routes as of an image.
@@ -59,8 +60,7 @@ func NewRoutes(i *Image) Routes {
 		f := syncFilters{quotas: v.Bool(config.MirrorQuotasImport), users: v.Bool(config.MirrorUsersImport)}
 		f.acls, _ = config.CompileACLRules(v.List(config.MirrorACLInclude))
 		f.excludedUsers, _ = messages.CompilePatterns(v.List(config.MirrorUsersExclude))
-		f.groups, _ = messages.CompilePatterns(v.List(config.MirrorGroupsInclude))
-		f.excludedGroups, _ = messages.CompilePatterns(v.List(config.MirrorGroupsExclude))
+		f.groups = m.SelectedGroups()
 		r.syncing[m.Name] = f
 	}
 	return r
@@ -79,7 +79,7 @@ func (r Routes) OfSetting(s messages.Setting) messages.Route {
 		case messages.SettingQuota:
 			return f.quotas
 		case messages.SettingGroupConfig:
-			return f.groups.Match(s.Name) && !f.excludedGroups.Match(s.Name)
+			return f.groups(s.Name)
 		case messages.SettingCredential:
 			return f.users && !f.excludedUsers.Match(s.Name)
 		default:

@@ -311,6 +311,9 @@ func readSnapshotFile(fsys persistence.FS, path string) (*Image, error) {
 // replaySnapshot builds an image from a snapshot's content. path is used only in errors.
 func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 	bld := newBuilder(EmptyImage())
+	corrupt := func(pos int, reason string) error {
+		return &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: reason}
+	}
 	var last byte // control type of the last control batch
 	for pos := 0; pos < len(b); {
 		h, err := batch.ParseHeader(b[pos:])
@@ -318,23 +321,18 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 			err = batch.CheckCRC(b[pos:])
 		}
 		if err != nil {
-			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: err.Error()}
+			return nil, corrupt(pos, err.Error())
 		}
 		raw, err := readRecords(h, b[pos:pos+h.Size()])
 		if err != nil {
-			return nil, &persistence.CorruptError{File: path, Pos: int64(pos), Offset: -1, Reason: err.Error()}
+			return nil, corrupt(pos, err.Error())
 		}
 		isControlRecord := h.IsControl() && len(raw) == 1 && len(raw[0].Key) == 4
 		switch {
 		case isControlRecord && last != controlSnapshotFooter:
 			last = raw[0].Key[3]
 		case h.IsControl() || last != controlSnapshotHeader:
-			return nil, &persistence.CorruptError{
-				File:   path,
-				Pos:    int64(pos),
-				Offset: -1,
-				Reason: "batches out of order",
-			}
+			return nil, corrupt(pos, "batches out of order")
 		default:
 			if err := decodeAndApply(bld, raw); err != nil {
 				return nil, fmt.Errorf("replay snapshot %s: %w", path, err)
@@ -343,12 +341,7 @@ func replaySnapshot(path string, b []byte, offset int64) (*Image, error) {
 		pos += h.Size()
 	}
 	if last != controlSnapshotFooter {
-		return nil, &persistence.CorruptError{
-			File:   path,
-			Pos:    int64(len(b)),
-			Offset: -1,
-			Reason: "snapshot without its footer",
-		}
+		return nil, corrupt(len(b), "snapshot without its footer")
 	}
 	return bld.finish(offset - 1).New, nil
 }

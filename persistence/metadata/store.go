@@ -231,12 +231,8 @@ func (s *Store) Subscribe(f func(Delta)) (cancel func()) {
 		sub.canceled.Store(true)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		for i, o := range s.subs {
-			if o == sub {
-				s.subs = append(s.subs[:i:i], s.subs[i+1:]...)
-				return
-			}
-		}
+		// The replay goroutine may be reading the old slice.
+		s.subs = slices.DeleteFunc(slices.Clone(s.subs), func(o *subscription) bool { return o == sub })
 	}
 }
 
