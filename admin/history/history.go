@@ -27,6 +27,33 @@ var (
 // Batches yields the record batches of a log that earlier calls have not yielded.
 type Batches func(ctx context.Context) iter.Seq2[[]byte, error]
 
+// PagedBatches yields the batches of a log from an offset on. read returns whole batches, or none at the log's end.
+func PagedBatches(offset int64, read func(ctx context.Context, offset int64) ([]byte, error)) Batches {
+	return func(ctx context.Context) iter.Seq2[[]byte, error] {
+		return func(yield func([]byte, error) bool) {
+			for before := int64(-1); offset > before; {
+				before = offset
+				rest, err := read(ctx, offset)
+				for err == nil && len(rest) > 0 {
+					var h batch.Header
+					var raw []byte
+					if h, raw, rest, err = batch.Next(rest); err != nil || h.LastOffset() < offset {
+						continue
+					}
+					offset = h.LastOffset() + 1
+					if !yield(raw, nil) {
+						return
+					}
+				}
+				if err != nil {
+					yield(nil, err)
+					return
+				}
+			}
+		}
+	}
+}
+
 // logReader reads the batches of one log. Its times are Unix milliseconds.
 type logReader struct {
 	batches Batches // nil if the log does not exist

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +12,6 @@ import (
 
 	"kagami/admin/history"
 	"kagami/messages"
-	"kagami/messages/batch"
 	"kagami/persistence/metadata"
 )
 
@@ -29,33 +27,6 @@ const (
 type stateLogRequest struct {
 	Partition int32
 	Offset    int64
-}
-
-// readBatches yields the batches of a log from an offset to the log's end.
-func readBatches(offset int64, read func(ctx context.Context, offset int64) ([]byte, error)) history.Batches {
-	return func(ctx context.Context) iter.Seq2[[]byte, error] {
-		return func(yield func([]byte, error) bool) {
-			for before := int64(-1); offset > before; {
-				before = offset
-				rest, err := read(ctx, offset)
-				for err = errors.Join(err, context.Cause(ctx)); err == nil && len(rest) > 0; {
-					var h batch.Header
-					var raw []byte
-					if h, raw, rest, err = batch.Next(rest); err != nil || h.LastOffset() < offset {
-						continue
-					}
-					offset = h.LastOffset() + 1
-					if !yield(raw, nil) {
-						return
-					}
-				}
-				if err != nil {
-					yield(nil, err)
-					return
-				}
-			}
-		}
-	}
 }
 
 // metadataSnapshot returns the image that precedes the oldest record of the metadata log.
@@ -86,11 +57,11 @@ func (c *Console) addStateLog(h *history.History, mirror string) {
 	read := func(ctx context.Context, offset int64) ([]byte, error) {
 		batches, err := send(ctx, c, stateLogCall, t.Partitions[shard].Leader, stateLogRequest{shard, offset})
 		if err != nil {
-			return nil, fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
+			err = fmt.Errorf("read %s-%d from its leader: %w", t.Name, shard, err)
 		}
-		return batches, nil
+		return batches, errors.Join(err, context.Cause(ctx))
 	}
-	h.AddStateLog(func() history.Batches { return readBatches(0, read) })
+	h.AddStateLog(func() history.Batches { return history.PagedBatches(0, read) })
 }
 
 // withHistory calls f with a mirror's history.
@@ -107,7 +78,7 @@ func (c *Console) withHistory(ctx context.Context, mirror string, f func(*histor
 	}
 	h := history.New(mirror)
 	c.addStateLog(h, mirror)
-	h.AddMetadataLog(base, readBatches(base.Offset()+1, func(_ context.Context, offset int64) ([]byte, error) {
+	read := func(ctx context.Context, offset int64) ([]byte, error) {
 		p, err := c.cfg.Metadata.ReadPage(metadata.PageRequest{
 			Offset:   offset,
 			Snapshot: metadata.SnapshotCursor{Offset: messages.NoOffset},
@@ -116,8 +87,9 @@ func (c *Console) withHistory(ctx context.Context, mirror string, f func(*histor
 		if err == nil && p.Snapshot.Offset >= 0 {
 			err = errors.New("a snapshot replaced the metadata log during the replay; try again")
 		}
-		return p.Batches, err
-	}))
+		return p.Batches, errors.Join(err, context.Cause(ctx))
+	}
+	h.AddMetadataLog(base, history.PagedBatches(base.Offset()+1, read))
 	switch err := f(h); {
 	case errors.Is(err, history.ErrUnknownMirror), errors.Is(err, history.ErrNoSuchTime):
 		return notFoundError{err}

@@ -35,16 +35,10 @@ type liveStateLog struct {
 	next int64
 }
 
-// liveMetadataLog reads the metadata log from a running cluster.
-type liveMetadataLog struct {
-	log  kafkacli.MetadataLog
-	next int64
-}
-
 // openMetadataLog adds a node's metadata log to h.
 func openMetadataLog(ctx context.Context, node kmsg.Requestor, h *source) error {
-	r := &liveMetadataLog{log: kafkacli.NewMetadataLog(node)}
-	snapshot, offset, err := r.log.Snapshot(ctx)
+	log := kafkacli.NewMetadataLog(node)
+	snapshot, offset, err := log.Snapshot(ctx)
 	if err != nil {
 		return err
 	}
@@ -54,41 +48,9 @@ func openMetadataLog(ctx context.Context, node kmsg.Requestor, h *source) error 
 			return fmt.Errorf("read snapshot of the metadata log: %w", err)
 		}
 	}
-	r.next = base.Offset() + 1
-	h.AddMetadataLog(base, r.batches)
+	// The reads do not wait for new batches, because the fetch of __mirror_state already waits.
+	h.AddMetadataLog(base, history.PagedBatches(base.Offset()+1, log.Read))
 	return nil
-}
-
-// batches yields the metadata batches that have not been read yet. It does not wait for new ones,
-// because the caller also fetches __mirror_state, and that fetch already waits.
-func (l *liveMetadataLog) batches(ctx context.Context) iter.Seq2[[]byte, error] {
-	return func(yield func([]byte, error) bool) {
-		for {
-			page, err := l.log.Read(ctx, l.next)
-			if err != nil {
-				yield(nil, err)
-				return
-			}
-			if len(page) == 0 {
-				return
-			}
-			for len(page) > 0 {
-				h, raw, rest, err := batch.Next(page)
-				if err != nil {
-					yield(nil, err)
-					return
-				}
-				page = rest
-				if h.LastOffset() < l.next {
-					continue
-				}
-				l.next = h.LastOffset() + 1
-				if !yield(raw, nil) {
-					return
-				}
-			}
-		}
-	}
 }
 
 // openCluster connects to a cluster and opens the mirror's history. The caller must call the

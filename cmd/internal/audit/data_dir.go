@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -48,7 +49,7 @@ func listSegments(dir string) ([]segment, error) {
 			out = append(out, segment{f, base})
 		}
 	}
-	slices.SortFunc(out, func(a, b segment) int { return int(min(1, max(-1, a.base-b.base))) })
+	slices.SortFunc(out, func(a, b segment) int { return cmp.Compare(a.base, b.base) })
 	return out, nil
 }
 
