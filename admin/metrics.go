@@ -69,7 +69,6 @@ type PartitionSample struct {
 	Topic     string
 	Partition string
 	Lag       int64 // records by which the partition is behind the source; -1 if unknown
-	Bytes     int64 // bytes mirrored into the partition since startup
 }
 
 // metric defines one Prometheus metric. Where Kafka or KIP-1279 has an equivalent JMX metric, the
@@ -99,11 +98,8 @@ func stateMetric(name string, state messages.State) metric {
 	if state == messages.StateFailed {
 		help += " Those of an ordinary deletion on the source do not count."
 	}
-	return metric{
-		name: manager + name, help: help,
-		kind:   prometheus.GaugeValue,
-		values: func(s *Sample, add func(float64, ...string)) { add(float64(s.States[state])) },
-	}
+	return unlabeledMetric(manager+name, help, prometheus.GaugeValue,
+		func(s *Sample) float64 { return float64(s.States[state]) })
 }
 
 func allMetrics() []metric {

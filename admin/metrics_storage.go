@@ -87,12 +87,7 @@ func cleanerMetrics() []metric {
 
 func scrubMetrics() []metric {
 	of := func(name, help string, kind prometheus.ValueType, value func(persistence.ScrubStats) int64) metric {
-		return metric{
-			name:   name,
-			help:   help,
-			kind:   kind,
-			values: func(s *Sample, add func(float64, ...string)) { add(float64(value(s.Scrub))) },
-		}
+		return unlabeledMetric(name, help, kind, func(s *Sample) float64 { return float64(value(s.Scrub)) })
 	}
 	return []metric{
 		of("kagami_scrub_bytes_total", "Bytes of segments that the scrub has verified.",

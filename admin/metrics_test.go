@@ -88,8 +88,8 @@ func TestMetricsOutputMatchesGoldenFile(t *testing.T) {
 				Cleaned: 1, BytesIn: 200, BytesOut: 50, Failures: 2, DirtyRatioMax: 0.25, Uncleanable: 1,
 			}, SinceCleaner: 1500 * time.Millisecond,
 			Partitions: []PartitionSample{
-				{Mirror: "m", Topic: "t", Partition: "0", Lag: 7, Bytes: 100},
-				{Mirror: "m", Topic: "t", Partition: "1", Lag: -1, Bytes: 11},
+				{Mirror: "m", Topic: "t", Partition: "0", Lag: 7},
+				{Mirror: "m", Topic: "t", Partition: "1", Lag: -1},
 			},
 		}
 	})

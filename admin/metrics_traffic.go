@@ -54,10 +54,8 @@ func fetcherMetrics() []metric {
 // peer, and the build information.
 func trafficMetrics() []metric {
 	count := func(name, help string, value func(s *Sample) int64) metric {
-		return metric{name: brokerTopics + name, help: help, kind: prometheus.CounterValue,
-			values: func(s *Sample, add func(float64, ...string)) {
-				add(float64(value(s)))
-			}}
+		return unlabeledMetric(brokerTopics+name, help, prometheus.CounterValue,
+			func(s *Sample) float64 { return float64(value(s)) })
 	}
 	return []metric{
 		count("bytes_in_total", "Bytes produced by clients, excluding mirrored data.", func(s *Sample) int64 {

@@ -100,6 +100,12 @@ func (e Event) Fields() []string {
 			out = append(out, name+"="+quoteIfNeeded(value))
 		}
 	}
+	addRequester := func(name, prefix string, r messages.Requester) {
+		add(name, r.Principal)
+		add(prefix+"client", r.ClientID)
+		add(prefix+"host", r.Host)
+		add(prefix+"request", r.RequestID)
+	}
 	if e.Kind == KindCommand {
 		for _, f := range e.Command.fields() {
 			add(f.name, f.value)
@@ -133,27 +139,11 @@ func (e Event) Fields() []string {
 	}
 	add("detail", e.Detail)
 	add("cause", cmp.Or(causeTexts[e.Cause], e.Cause))
-	out = append(out, requesterFields("", e.By)...)
+	addRequester("by", "", e.By)
 	if e.For != nil {
-		out = append(out, requesterFields("for-", *e.For)...)
+		addRequester("for", "for-", *e.For)
 	}
 	add("error", e.Error)
-	return out
-}
-
-func requesterFields(prefix string, by messages.Requester) []string {
-	var out []string
-	for _, f := range [][2]string{
-		{"by", by.Principal}, {"client", by.ClientID}, {"host", by.Host}, {"request", by.RequestID},
-	} {
-		name := prefix + f[0]
-		if prefix != "" && f[0] == "by" {
-			name = strings.TrimSuffix(prefix, "-")
-		}
-		if f[1] != "" {
-			out = append(out, name+"="+quoteIfNeeded(f[1]))
-		}
-	}
 	return out
 }
 

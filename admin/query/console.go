@@ -11,6 +11,7 @@ import (
 	"kagami/messages"
 	"kagami/messages/groups"
 	"kagami/messages/jumps"
+	"kagami/persistence"
 )
 
 func newConsole(c Config) *views.Console {
@@ -127,12 +128,5 @@ func (l consoleLocal) ReadStateLog(partition int32, offset int64) ([]byte, error
 	if offset = max(offset, log.LogStart()); offset >= end {
 		return nil, nil
 	}
-	chunk, err := log.Read(offset, views.ChunkBytes, end, true)
-	if err != nil {
-		return nil, err
-	}
-	defer chunk.Release()
-	batches, err := chunk.ReadAll()
-	// Return a copy, because releasing the chunk allows its buffer to be reused.
-	return append([]byte(nil), batches...), err
+	return persistence.ReadBatches(log, offset, views.ChunkBytes, end)
 }

@@ -104,7 +104,7 @@ func (sp *Sampler) Sample(ctx context.Context) admin.Sample {
 			s.Partitions = append(s.Partitions, admin.PartitionSample{
 				Mirror: h.Mirror, Topic: h.TopicPartition.Topic,
 				Partition: strconv.Itoa(int(h.TopicPartition.Partition)),
-				Lag:       h.Health(sp.Clock.Now()).Lag, Bytes: h.Lag().Snapshot().Bytes,
+				Lag:       h.Health(sp.Clock.Now()).Lag,
 			})
 		}
 		return true
