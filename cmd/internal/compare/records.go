@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"hash/maphash"
+	"slices"
 
 	"kagami/messages/batch"
 )
@@ -20,38 +21,33 @@ func compareRecords(ctx context.Context, a, b *reader, row *Row) error {
 	keys := maphash.MakeSeed()
 	left := newRecordIterator(a, keys)
 	right := newRecordIterator(b, keys)
-	if err := left.advance(ctx); err != nil {
-		return err
-	}
-	if err := right.advance(ctx); err != nil {
-		return err
+	advanceBoth := func() error {
+		if err := left.advance(ctx); err != nil {
+			return err
+		}
+		return right.advance(ctx)
 	}
 	var oneSided int64
-	for left.ok || right.ok {
+	err := advanceBoth()
+	for err == nil && (left.ok || right.ok) {
 		switch {
 		case left.ok && (!right.ok || left.rec.Offset < right.rec.Offset):
 			oneSided++
-			if err := left.advance(ctx); err != nil {
-				return err
-			}
+			err = left.advance(ctx)
 		case right.ok && (!left.ok || right.rec.Offset < left.rec.Offset):
 			oneSided++
-			if err := right.advance(ctx); err != nil {
-				return err
-			}
+			err = right.advance(ctx)
 		default:
 			if d := recordDiff(left, right); d != "" {
 				row.Difference = fmt.Sprintf("record at offset %d differs: %s", left.rec.Offset, d)
 				return nil
 			}
 			row.Batches++
-			if err := left.advance(ctx); err != nil {
-				return err
-			}
-			if err := right.advance(ctx); err != nil {
-				return err
-			}
+			err = advanceBoth()
 		}
+	}
+	if err != nil {
+		return err
 	}
 	if row.SourceEnd == row.DestEnd { // Compare each key's final value only if both logs end at the same offset.
 		row.Difference = cmp.Or(left.view.describeMissingFrom(right.view, a.side.Name),
@@ -118,16 +114,13 @@ func recordDiff(a, b *recordIterator) string {
 	case a.head.LeaderEpoch != b.head.LeaderEpoch:
 		return fmt.Sprintf("leader epoch %d on the source, %d on the destination",
 			a.head.LeaderEpoch, b.head.LeaderEpoch)
-	case len(x.Headers) != len(y.Headers):
+	case !slices.EqualFunc(x.Headers, y.Headers, sameHeader):
 		return "headers"
-	}
-	for i := range x.Headers {
-		if x.Headers[i].Key != y.Headers[i].Key || !sameBytes(x.Headers[i].Value, y.Headers[i].Value) {
-			return "headers"
-		}
 	}
 	return ""
 }
+
+func sameHeader(a, b batch.RecordHeader) bool { return a.Key == b.Key && sameBytes(a.Value, b.Value) }
 
 // sameBytes is like bytes.Equal, but distinguishes null from empty.
 func sameBytes(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }

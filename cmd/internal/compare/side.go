@@ -82,13 +82,11 @@ func (s *Side) listOffsets(ctx context.Context, topic string, partition int32) (
 			return b, err
 		}
 		req := kmsg.NewPtrListOffsetsRequest()
-		req.ReplicaID = -1
 		rt := kmsg.NewListOffsetsRequestTopic()
 		rt.Topic = topic
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
 		rp.Partition = partition
 		rp.Timestamp = q.timestamp
-		rp.CurrentLeaderEpoch = -1
 		rt.Partitions = append(rt.Partitions, rp)
 		req.Topics = append(req.Topics, rt)
 		kresp, err := br.RetriableRequest(ctx, req)
@@ -116,21 +114,16 @@ func (s *Side) fetch(ctx context.Context, topic string, partition int32, offset 
 		return nil, err
 	}
 	req := kmsg.NewPtrFetchRequest()
-	req.ReplicaID = -1
 	req.MaxWaitMillis = 100
 	req.MinBytes = 1
 	req.MaxBytes = fetchBytesMax
-	req.SessionEpoch = -1
 	rt := kmsg.NewFetchRequestTopic()
 	rt.Topic = topic
 	rt.TopicID = s.topics[topic].id
 	rp := kmsg.NewFetchRequestTopicPartition()
 	rp.Partition = partition
 	rp.FetchOffset = offset
-	rp.CurrentLeaderEpoch = -1
 	rp.PartitionMaxBytes = fetchBytesMax
-	rp.LastFetchedEpoch = -1
-	rp.LogStartOffset = -1
 	rt.Partitions = append(rt.Partitions, rp)
 	req.Topics = append(req.Topics, rt)
 	kresp, err := br.RetriableRequest(ctx, req)
