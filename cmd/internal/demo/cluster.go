@@ -192,13 +192,13 @@ func readBatchDigests(dir string) ([]batchDigest, error) {
 		if err != nil {
 			return nil, err
 		}
-		for len(b) >= batch.HeaderSize {
-			h, err := batch.ParseHeader(b)
-			if err != nil || h.Size() > len(b) {
+		for len(b) > 0 {
+			h, raw, rest, err := batch.Next(b)
+			if err != nil {
 				break
 			}
-			out = append(out, batchDigest{base: h.BaseOffset, sum: sha256.Sum256(b[:h.Size()])})
-			b = b[h.Size():]
+			out = append(out, batchDigest{base: h.BaseOffset, sum: sha256.Sum256(raw)})
+			b = rest
 		}
 	}
 	return out, nil

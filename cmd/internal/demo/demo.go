@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"kagami/client"
 	"kagami/client/failover"
+	"kagami/cmd/internal/screen"
 	"kagami/cmd/internal/verify"
 	"kagami/messages"
 )
@@ -241,19 +241,10 @@ func (d *demo) printProgress(ctx context.Context, duration time.Duration) {
 			last = dst // report a throughput of 0 until there is an earlier sample to compare with
 		}
 		d.logf("   source %8d  destination %8d  lag %6d  %6.1f MB/s  %s", src, dst, lag,
-			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), formatStateCounts(states))
+			float64((dst-last)*recordBytes)/1e6/now.Sub(lastAt).Seconds(), screen.Tally(states))
 		last = dst
 		lastAt = now
 	}
-}
-
-// formatStateCounts formats partition counts by state, such as "1 FAILED, 3 MIRRORING".
-func formatStateCounts(states map[string]int) string {
-	var out []string
-	for _, s := range slices.Sorted(maps.Keys(states)) {
-		out = append(out, fmt.Sprintf("%d %s", states[s], s))
-	}
-	return strings.Join(out, ", ")
 }
 
 // failover stops mirroring on destination B and then produces to B.

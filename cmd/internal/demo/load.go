@@ -110,10 +110,7 @@ func (c *clusterClient) close() { c.mirrors.Close() }
 // sumEndOffsets returns the sum of the end offsets of all partitions of the topics.
 func (c *clusterClient) sumEndOffsets(ctx context.Context, topics []string) (int64, error) {
 	ends, err := c.admin.ListEndOffsets(ctx, topics...)
-	if err != nil {
-		return 0, err
-	}
-	if err := ends.Error(); err != nil {
+	if err = cmp.Or(err, ends.Error()); err != nil {
 		return 0, err
 	}
 	var sum int64
