@@ -161,13 +161,13 @@ func (a *controllerActor) shutdown() {
 	a.stop = nil
 	unknown := fmt.Errorf("%w: the controller stopped before the change was confirmed", messages.ErrTimedOut)
 	for _, f := range a.inFlight {
-		f.to.reply <- messages.Outcome{Err: unknown, Offset: messages.NoOffset}
+		f.to.reply <- failedOutcome(unknown)
 	}
 	if a.deciding != nil {
 		a.pending = append(a.pending, a.deciding.commands...)
 	}
 	for _, p := range a.pending {
-		p.reply <- messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
+		p.reply <- failedOutcome(errControllerClosed)
 	}
 	a.inFlight = nil
 	a.deciding = nil
@@ -256,7 +256,7 @@ func (a *controllerActor) failInFlight(err error) {
 		err = fmt.Errorf("%w: %w", messages.ErrStorage, err)
 	}
 	for _, f := range a.inFlight {
-		f.to.reply <- messages.Outcome{Err: err, Offset: messages.NoOffset}
+		f.to.reply <- failedOutcome(err)
 	}
 	a.inFlight = nil
 }

@@ -234,10 +234,7 @@ const configErrorsMax = 20
 
 // applyChanges returns a new map with the values after the change.
 func (r resource) applyChanges(cmd messages.AlterConfigs) (map[string]string, error) {
-	updated := maps.Clone(r.old)
-	if updated == nil {
-		updated = make(map[string]string)
-	}
+	updated := maps.Collect(maps.All(r.old))
 	if cmd.Replace {
 		for key := range r.old {
 			// AlterConfigs replaces all configs except those that the cluster manages itself or that
@@ -346,7 +343,6 @@ func (r resource) applyChange(updated map[string]string, ch messages.ConfigChang
 // build does not know is skipped if its value is unchanged.
 func (r resource) validateValues(updated map[string]string) error {
 	known := make(map[string]string, len(updated))
-	var errs []error
 	for _, key := range slices.Sorted(maps.Keys(updated)) {
 		old, before := r.old[key]
 		if r.set.Lookup(key) == nil && before && old == updated[key] {
@@ -354,11 +350,13 @@ func (r resource) validateValues(updated map[string]string) error {
 		}
 		known[key] = updated[key]
 	}
-	errs = append(errs, r.set.Validate(known))
-	if r.change.Type == messages.ResourceClusterMirror && errors.Join(errs...) == nil {
-		errs = append(errs, checkMirrorConnection(updated))
+	if err := r.set.Validate(known); err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	if r.change.Type == messages.ResourceClusterMirror {
+		return checkMirrorConnection(updated)
+	}
+	return nil
 }
 
 // checkMirrorConnection validates the connection settings with the parser that fetchers use.

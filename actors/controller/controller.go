@@ -55,18 +55,9 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.CommandsMax = cmp.Or(o.CommandsMax, 1000)
-	for _, d := range []struct {
-		v   *time.Duration
-		def time.Duration
-	}{
-		{&o.SubmitTimeout, 30 * time.Second},
-		{&o.AppendTimeout, 30 * time.Second},
-		{&o.RetryDelay, time.Second},
-	} {
-		if *d.v == 0 {
-			*d.v = d.def
-		}
-	}
+	o.SubmitTimeout = cmp.Or(o.SubmitTimeout, 30*time.Second)
+	o.AppendTimeout = cmp.Or(o.AppendTimeout, 30*time.Second)
+	o.RetryDelay = cmp.Or(o.RetryDelay, time.Second)
 	return o
 }
 
@@ -170,7 +161,7 @@ func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd mes
 		fmt.Errorf("%w: the controller did not respond within %s", messages.ErrTimedOut, c.opts.SubmitTimeout))
 	defer cancel()
 	if err := checkPatterns(cmd); err != nil {
-		return messages.Outcome{Err: err, Offset: messages.NoOffset}
+		return failedOutcome(err)
 	}
 	switch {
 	case c.opts.Peers == nil:
@@ -182,13 +173,18 @@ func (c *Controller) Submit(ctx context.Context, who messages.Requester, cmd mes
 	}
 }
 
+// failedOutcome is the outcome of a command that has failed as a whole.
+func failedOutcome(err error) messages.Outcome {
+	return messages.Outcome{Err: err, Offset: messages.NoOffset}
+}
+
 // timedOut is the outcome of a command whose context has ended.
 func timedOut(ctx context.Context) messages.Outcome {
 	err := context.Cause(ctx)
 	if !errors.Is(err, messages.ErrTimedOut) {
 		err = fmt.Errorf("%w: %w", messages.ErrTimedOut, err)
 	}
-	return messages.Outcome{Err: err, Offset: messages.NoOffset}
+	return failedOutcome(err)
 }
 
 // withCredit calls run while it holds one of the credits. An urgent command needs none.
@@ -205,14 +201,14 @@ func (c *Controller) withCredit(
 	case <-ctx.Done():
 		return timedOut(ctx)
 	case <-c.closed:
-		return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
+		return failedOutcome(errControllerClosed)
 	}
 }
 
 // submitLocal runs a command on this node's actor without forwarding it.
 func (c *Controller) submitLocal(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	if c.closing.Load() {
-		return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
+		return failedOutcome(errControllerClosed)
 	}
 	return c.withCredit(ctx, c.credits, cmd, func() messages.Outcome { return c.callActor(ctx, who, cmd) })
 }
@@ -231,7 +227,7 @@ func (c *Controller) callActor(ctx context.Context, who messages.Requester, cmd 
 		case out := <-reply:
 			return out
 		default:
-			return messages.Outcome{Err: errControllerClosed, Offset: messages.NoOffset}
+			return failedOutcome(errControllerClosed)
 		}
 	}
 }

@@ -18,10 +18,8 @@ import (
 // rejectPending fails all queued commands with ErrNotController.
 func (a *controllerActor) rejectPending() {
 	for _, s := range a.pending {
-		s.reply <- messages.Outcome{
-			Err:    fmt.Errorf("%w: node %d is not the active controller", messages.ErrNotController, a.c.opts.Node),
-			Offset: messages.NoOffset,
-		}
+		err := fmt.Errorf("%w: node %d is not the active controller", messages.ErrNotController, a.c.opts.Node)
+		s.reply <- failedOutcome(err)
 	}
 	a.pending = nil
 }

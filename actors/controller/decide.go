@@ -139,7 +139,7 @@ func (p *plan) run(cmd messages.Command) {
 		p.stops.addRewoundGroups(c)
 	case messages.BumpLeaderEpochs:
 		// Allowed even if mirroring is disabled, because crash recovery and failover need epoch bumps.
-		p.fail(p.partitions.bumpEpochs(c))
+		p.partitions.bumpEpochs(c)
 	case messages.AllocateProducerIDs:
 		p.fail(p.cluster.allocateProducerIDs(c))
 	case messages.RegisterNode:

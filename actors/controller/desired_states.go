@@ -63,16 +63,13 @@ func (s *desiredStates) stopMatching(patterns *messages.Patterns) {
 func pauseTopics(out *draft, c messages.PauseMirrorTopics) error {
 	return changeDesiredState(out, c.Mirror, c.Topics, messages.DesiredPaused,
 		func(t *metadata.Topic, current messages.Desired) error {
-			switch current {
-			case messages.DesiredActive:
-				return nil
-			case messages.DesiredPaused:
+			if current == messages.DesiredPaused {
 				return fmt.Errorf("%w: topic %s", messages.ErrAlreadyPaused, t.Name)
-			case messages.DesiredStopped, messages.DesiredNone:
-				return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
-			default:
+			}
+			if current != messages.DesiredActive {
 				return fmt.Errorf("%w: topic %s", messages.ErrBeingStopped, t.Name)
 			}
+			return nil
 		})
 }
 

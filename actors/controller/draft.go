@@ -37,10 +37,7 @@ func (d *draft) setConfig(typ messages.ResourceType, resource, key string, value
 
 // addConfigRecords adds a record for every key that differs between the two maps.
 func (d *draft) addConfigRecords(typ messages.ResourceType, name string, old, updated map[string]string) {
-	keys := maps.Clone(old)
-	if keys == nil {
-		keys = make(map[string]string)
-	}
+	keys := maps.Collect(maps.All(old))
 	maps.Copy(keys, updated)
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
 		before, had := old[key]

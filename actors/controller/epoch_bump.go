@@ -143,7 +143,7 @@ func requestBumps(
 // bumpEpochs raises partitions' leader epochs above both the requested minimum and the current
 // epoch. It writes the larger of those two values as the record's MinLeaderEpoch. Applying the
 // record sets the epoch one higher.
-func (p *partitionPlanner) bumpEpochs(c messages.BumpLeaderEpochs) error {
+func (p *partitionPlanner) bumpEpochs(c messages.BumpLeaderEpochs) {
 	for _, b := range c.Bumps {
 		item := messages.Item{TopicID: b.TopicID, Partition: b.Partition}
 		t := p.img.TopicByID(b.TopicID)
@@ -171,5 +171,4 @@ func (p *partitionPlanner) bumpEpochs(c messages.BumpLeaderEpochs) error {
 		}
 		p.items = append(p.items, item)
 	}
-	return nil
 }

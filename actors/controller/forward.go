@@ -30,7 +30,7 @@ func (c *Controller) submitToActive(
 			return out
 		}
 		if err := c.opts.Clock.Sleep(ctx, forwardRetry); err != nil {
-			return messages.Outcome{Err: fmt.Errorf("%w: %w", context.Cause(ctx), out.Err), Offset: messages.NoOffset}
+			return failedOutcome(fmt.Errorf("%w: %w", context.Cause(ctx), out.Err))
 		}
 	}
 }
@@ -38,10 +38,7 @@ func (c *Controller) submitToActive(
 func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd messages.Command) messages.Outcome {
 	switch target := c.opts.Store.Image().Controller(); target {
 	case messages.NoNode:
-		return messages.Outcome{
-			Err:    fmt.Errorf("%w: no controller has been elected yet", messages.ErrNotController),
-			Offset: messages.NoOffset,
-		}
+		return failedOutcome(fmt.Errorf("%w: no controller has been elected yet", messages.ErrNotController))
 	case c.opts.Node:
 		return c.submitLocal(ctx, who, cmd)
 	default:
@@ -56,7 +53,7 @@ func (c *Controller) submitOnce(ctx context.Context, who messages.Requester, cmd
 			})
 		if out.Err == nil && out.Offset >= 0 {
 			if err := c.opts.Peers.WaitFor(ctx, out.Offset); err != nil {
-				return messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrTimedOut, err), Offset: messages.NoOffset}
+				return failedOutcome(fmt.Errorf("%w: %w", messages.ErrTimedOut, err))
 			}
 		}
 		return out
@@ -103,14 +100,11 @@ func encodeOutcome(o messages.Outcome) outcome {
 func decodeOutcome(o outcome, err error) messages.Outcome {
 	switch {
 	case errors.Is(err, bus.ErrNoResponders): // the command was not delivered, so a retry is safe
-		return messages.Outcome{Err: fmt.Errorf("%w: %w", messages.ErrNotController, err), Offset: messages.NoOffset}
+		return failedOutcome(fmt.Errorf("%w: %w", messages.ErrNotController, err))
 	case errors.Is(err, messages.ErrUnsupportedVersion): // the controller could not decode the command
-		return messages.Outcome{Err: err, Offset: messages.NoOffset}
+		return failedOutcome(err)
 	case err != nil:
-		return messages.Outcome{
-			Err:    fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err),
-			Offset: messages.NoOffset,
-		}
+		return failedOutcome(fmt.Errorf("%w: the change may or may not have been made: %w", messages.ErrTimedOut, err))
 	}
 	out := messages.Outcome{Err: o.Err.Err(), Offset: o.Offset}
 	for _, i := range o.Items {

@@ -78,7 +78,7 @@ func layoutOf(img *metadata.Image, live []messages.NodeID) racks.Layout {
 
 // rankedFor returns l with its eligible nodes ordered by their rendezvous hash for partition n.
 func rankedFor(l racks.Layout, id messages.TopicID, n int32) racks.Layout {
-	l.Eligible = rankNodes(id, n, l.Eligible, len(l.Eligible))
+	l.Eligible = rankNodes(id, n, l.Eligible)
 	return l
 }
 

@@ -114,9 +114,6 @@ func (pl *placement) nextPartitionChange(
 	key := t.Key(n)
 	complete := func(node messages.NodeID) bool { return pl.live[node] && !pl.behind[node][key] }
 	eligible := func(node messages.NodeID) bool { return complete(node) && !slices.Contains(pl.unfit, node) }
-	r := wire.NewPtrPartitionChangeRecord()
-	r.TopicID = t.ID
-	r.PartitionID = n
 	if !eligible(part.Leader) {
 		i := slices.IndexFunc(part.Replicas, func(node messages.NodeID) bool {
 			return eligible(node) && !pl.lagging[node]
@@ -128,8 +125,7 @@ func (pl *placement) nextPartitionChange(
 			i = slices.IndexFunc(part.Replicas, complete)
 		}
 		if i >= 0 {
-			r.Leader = int32(part.Replicas[i])
-			return r
+			return leaderChangeRecord(t.ID, n, part.Replicas[i])
 		}
 		if !complete(part.Leader) {
 			return nil // no other replica can lead, so wait for the old leader
@@ -140,18 +136,15 @@ func (pl *placement) nextPartitionChange(
 			return !eligible(node) || slices.Contains(pl.full, node)
 		})
 		if 2*len(others) > len(part.Established()) {
-			r.Leader = int32(others[max(0, slices.IndexFunc(others, func(node messages.NodeID) bool {
-				return !pl.lagging[node]
-			}))])
-			return r
+			i := slices.IndexFunc(others, func(node messages.NodeID) bool { return !pl.lagging[node] })
+			return leaderChangeRecord(t.ID, n, others[max(0, i)])
 		}
 	}
 	preferred := part.Replicas[0]
 	canTakeOver := preferred != part.Leader && eligible(preferred) && !pl.lagging[preferred]
 	if canTakeOver && pl.rebalancesLeft > 0 {
 		pl.rebalancesLeft--
-		r.Leader = int32(preferred)
-		return r
+		return leaderChangeRecord(t.ID, n, preferred)
 	}
 	if r := pl.nextReplicaChange(t, n, part, factor); r != nil {
 		return r
@@ -208,26 +201,13 @@ func replicaChangeRecord(id messages.TopicID, n int32, replicas []messages.NodeI
 	return r
 }
 
-// rankNodes orders the live nodes for a partition by rendezvous hashing and returns at most
-// replicas of them, highest score first. Adding or removing a node does not change the relative
-// order of the others.
-func rankNodes(id messages.TopicID, partition int32, live []messages.NodeID, replicas int) []messages.NodeID {
-	type ranked struct {
-		node  messages.NodeID
-		score uint64
-	}
-	rank := make([]ranked, len(live))
-	for i, n := range live {
-		rank[i] = ranked{n, rendezvousScore(id, partition, n)}
-	}
-	slices.SortFunc(rank, func(a, b ranked) int {
-		return cmp.Or(cmp.Compare(b.score, a.score), cmp.Compare(a.node, b.node))
+// rankNodes orders the live nodes for a partition by rendezvous hashing, highest score first. Adding or
+// removing a node does not change the relative order of the others.
+func rankNodes(id messages.TopicID, partition int32, live []messages.NodeID) []messages.NodeID {
+	return slices.SortedFunc(slices.Values(live), func(a, b messages.NodeID) int {
+		byScore := cmp.Compare(rendezvousScore(id, partition, b), rendezvousScore(id, partition, a))
+		return cmp.Or(byScore, cmp.Compare(a, b))
 	})
-	out := make([]messages.NodeID, 0, replicas)
-	for _, r := range rank[:min(replicas, len(rank))] {
-		out = append(out, r.node)
-	}
-	return out
 }
 
 func rendezvousScore(id messages.TopicID, partition int32, node messages.NodeID) uint64 {

@@ -34,7 +34,7 @@ func partitionChange(leader messages.NodeID, replicas ...int32) *wire.PartitionC
 
 func TestPlacementChoosesLeaderAndReplicasByNodeHealth(t *testing.T) {
 	topic := &metadata.Topic{ID: messages.TopicID{7}, Name: "t", CreatedAt: 3}
-	grown := rankNodes(topic.ID, 0, []messages.NodeID{1, 2, 3}, 3)
+	grown := rankNodes(topic.ID, 0, []messages.NodeID{1, 2, 3})
 	more := []int32{1}
 	for _, n := range grown {
 		if n != 1 {
@@ -244,12 +244,12 @@ func TestNodeRankingIsEvenAndStable(t *testing.T) {
 	for topic := range 100 {
 		id := messages.TopicID{byte(topic), 15: byte(topic * 7)}
 		for p := range int32(100) {
-			r := rankNodes(id, p, nodes, 3)
+			r := rankNodes(id, p, nodes)[:3]
 			led[r[0]]++
 			if len(r) != 3 || r[0] == r[1] || r[1] == r[2] || r[0] == r[2] {
 				t.Fatalf("replicas %v", r)
 			}
-			without := rankNodes(id, p, nodes[:3], 3)
+			without := rankNodes(id, p, nodes[:3])
 			if r[0] != 4 && without[0] != r[0] {
 				moved++
 			}
@@ -263,8 +263,8 @@ func TestNodeRankingIsEvenAndStable(t *testing.T) {
 	if moved != 0 {
 		t.Errorf("%d leaders moved though their node stayed", moved)
 	}
-	if slices.Equal(rankNodes(messages.TopicID{1}, 0, nodes, 4), rankNodes(messages.TopicID{1}, 1, nodes, 4)) &&
-		slices.Equal(rankNodes(messages.TopicID{1}, 1, nodes, 4), rankNodes(messages.TopicID{1}, 2, nodes, 4)) {
+	if slices.Equal(rankNodes(messages.TopicID{1}, 0, nodes), rankNodes(messages.TopicID{1}, 1, nodes)) &&
+		slices.Equal(rankNodes(messages.TopicID{1}, 1, nodes), rankNodes(messages.TopicID{1}, 2, nodes)) {
 		t.Error("partitions of a topic have the same order")
 	}
 }
