@@ -16,10 +16,7 @@ import (
 func decodeWrites(req *wire.WriteMirrorStatesRequest, lookup mirrorstate.TopicLookup) []fsm.Write {
 	var out []fsm.Write
 	for _, t := range req.Topics {
-		created := messages.NoOffset
-		if c, ok := lookup(t.Name); ok {
-			created = c
-		}
+		created, _ := lookup(t.Name)
 		for _, p := range t.Partitions {
 			w := fsm.NewWrite(req.MirrorName, messages.TopicPartition{Topic: t.Name, Partition: p.PartitionIndex})
 			w.State = messages.State(p.State)

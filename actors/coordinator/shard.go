@@ -214,10 +214,7 @@ func (s *shardActor) serveRead(req *wire.ReadMirrorStatesRequest, reply chan<- [
 	}
 	reply <- encodeReadResponse(req,
 		func(tp messages.TopicPartition, epoch int32, number int64) messages.PartitionState {
-			created, ok := lookup(tp.Topic)
-			if !ok {
-				created = messages.NoOffset
-			}
+			created, _ := lookup(tp.Topic)
 			return s.Core.Read(req.MirrorName, tp, created, epoch, number)
 		}, s.Core.Ticket(), nil)
 }
@@ -250,7 +247,7 @@ func (s *shardActor) checkAccepting() error {
 }
 
 // topicLookup returns a function that looks up the metadata log offset at which a topic was
-// created.
+// created. The offset of an unknown topic is NoOffset.
 func (s *shardActor) topicLookup() mirrorstate.TopicLookup {
 	image := s.Image()
 	return func(topic string) (int64, bool) {
