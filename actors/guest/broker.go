@@ -64,9 +64,6 @@ type State struct {
 	Address string // of its inter-broker listener
 	// Registration has the epoch -1, which the target rejects, while the guest is not registered.
 	Registration kraft.Registration
-	// OfflineAt is when the guest was last a fenced or unregistered broker. The target's brokers cannot have fetched
-	// from it before then.
-	OfflineAt time.Time
 	// RemovedAt has the times at which someone last removed the registration, oldest first. It must not be modified.
 	RemovedAt []time.Time
 	Problem   error // the error of the last heartbeat
@@ -149,7 +146,6 @@ func (b *Broker) Start(ctx context.Context) error {
 	b.directory = a.Directory
 	b.state.Running = true
 	b.state.Address = listener.Endpoints[0].Address()
-	b.state.OfflineAt = b.service.Clock.Now()
 	b.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var session sync.WaitGroup
@@ -293,9 +289,6 @@ func (b *Broker) nextHeartbeat(last bool) kraft.Heartbeat {
 		// The heartbeat that unfences the guest also cordons it (KIP-1066), so the target's controller places no new
 		// topic on it.
 		h.Cordon = b.directory
-	}
-	if h.Fenced || !view.Brokers()[h.BrokerID].IsLiveAs(h.Registration) {
-		b.state.OfflineAt = now
 	}
 	return h
 }
