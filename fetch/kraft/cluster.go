@@ -161,7 +161,6 @@ type Description struct {
 	// Controllers lists the controller listeners, and ControllerProtocol is their security protocol.
 	Controllers        []string
 	ControllerProtocol string
-	MinISR             int // the default min.insync.replicas
 	// Denied lists the operations on the cluster that the guest needs and the user lacks. Kafka reveals a user's
 	// operations only if the user has DESCRIBE. Without it, Denied has at least ALTER and CLUSTER_ACTION, and Unsure is
 	// set.
@@ -292,7 +291,6 @@ func parseBrokerConfigs(configs map[string]string) (d Description, _ error) {
 		configs["controller.quorum.bootstrap.servers"])) {
 		d.Controllers = append(d.Controllers, voter[strings.Index(voter, "@")+1:])
 	}
-	d.MinISR, _ = strconv.Atoi(configs["min.insync.replicas"])
 	return d, nil
 }
 
@@ -358,17 +356,12 @@ func (c *Cluster) CheckWritable(ctx context.Context, leaders []Replica) error {
 	if err := SplitByTopic(err, failed.add); err != nil {
 		return err
 	}
-	byBroker(leaders, func(broker int32, indexes []int) {
-		var topics []string
-		for _, i := range indexes {
-			if failed.byTopic[leaders[i].Topic] == nil {
-				topics = append(topics, leaders[i].Topic)
-			}
-		}
+	for broker, led := range byBroker(leaders) {
+		topics := slices.DeleteFunc(topicsOf(led), func(topic string) bool { return failed.byTopic[topic] != nil })
 		if len(topics) > 0 {
-			c.checkUnlocked(ctx, broker, slices.Compact(slices.Sorted(slices.Values(topics))), &failed)
+			c.checkUnlocked(ctx, broker, topics, &failed)
 		}
-	})
+	}
 	return failed.orNil()
 }
 
@@ -385,15 +378,22 @@ func (c *Cluster) checkUnlocked(ctx context.Context, broker int32, topics []stri
 	}
 }
 
-// byBroker calls send once per broker, with the indexes of that broker's replicas.
-func byBroker(replicas []Replica, send func(broker int32, indexes []int)) {
-	groups := map[int32][]int{}
-	for i, r := range replicas {
-		groups[r.Broker] = append(groups[r.Broker], i)
+// byBroker groups replicas by their broker.
+func byBroker(replicas []Replica) map[int32][]Replica {
+	groups := map[int32][]Replica{}
+	for _, r := range replicas {
+		groups[r.Broker] = append(groups[r.Broker], r)
 	}
-	for broker, indexes := range groups {
-		send(broker, indexes)
+	return groups
+}
+
+// topicsOf returns the sorted names of the replicas' topics.
+func topicsOf(replicas []Replica) (topics []string) {
+	for _, r := range replicas {
+		topics = append(topics, r.Topic)
 	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
 }
 
 // Offsets describes a partition's log.
@@ -435,23 +435,17 @@ func (c *Cluster) LogEnd(ctx context.Context, r Replica) (int64, error) {
 // LockedEnds returns the log end offsets of leaders, which include the records above the high watermark. It fails until
 // each of them knows that its topic is locked.
 func (c *Cluster) LockedEnds(ctx context.Context, leaders []Replica) (map[messages.TopicPartition]int64, error) {
-	var errs []error
-	byBroker(leaders, func(broker int32, indexes []int) {
-		var topics []string
-		for _, i := range indexes {
-			topics = append(topics, leaders[i].Topic)
-		}
-		topics = slices.Compact(slices.Sorted(slices.Values(topics)))
+	for broker, led := range byBroker(leaders) {
+		topics := topicsOf(led)
 		configs, err := describeConfigs(ctx, c.broker(broker), kmsg.ConfigResourceTypeTopic, topics)
-		for i := 0; i < len(topics) && err == nil; i++ {
+		if err != nil {
+			return nil, err
+		}
+		for i, topic := range topics {
 			if !messages.IsWriteLock(configs[i][messages.LockSize]) {
-				err = fmt.Errorf("broker %d has not yet locked topic %s", broker, topics[i])
+				return nil, fmt.Errorf("broker %d has not yet locked topic %s", broker, topic)
 			}
 		}
-		errs = append(errs, err)
-	})
-	if err := cmp.Or(errs...); err != nil {
-		return nil, err
 	}
 	return c.listOffsets(ctx, leaders, debugger, latest, 0)
 }
@@ -467,25 +461,25 @@ func (c *Cluster) listOffsets(
 ) (map[messages.TopicPartition]int64, error) {
 	out := map[messages.TopicPartition]int64{}
 	var failed topicErrors
-	byBroker(replicas, func(broker int32, indexes []int) {
+	for broker, hosted := range byBroker(replicas) {
 		req := kmsg.NewPtrListOffsetsRequest()
 		req.ReplicaID = as
 		req.IsolationLevel = isolation
-		for _, i := range indexes {
+		for _, r := range hosted {
 			p := kmsg.NewListOffsetsRequestTopicPartition()
-			p.Partition = replicas[i].Partition
+			p.Partition = r.Partition
 			p.Timestamp = timestamp
 			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{
-				Topic:      replicas[i].Topic,
+				Topic:      r.Topic,
 				Partitions: []kmsg.ListOffsetsRequestTopicPartition{p},
 			})
 		}
 		resp, err := request[*kmsg.ListOffsetsResponse](ctx, c.broker(broker), req)
 		if err != nil {
-			for _, i := range indexes {
-				failed.add(replicas[i].Topic, err)
+			for _, r := range hosted {
+				failed.add(r.Topic, err)
 			}
-			return
+			continue
 		}
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
@@ -494,7 +488,7 @@ func (c *Cluster) listOffsets(
 				failed.add(t.Topic, codeError("ListOffsets of "+tp.String(), p.ErrorCode, nil))
 			}
 		}
-	})
+	}
 	for _, r := range replicas {
 		if _, found := out[r.TopicPartition]; !found {
 			failed.add(r.Topic, fmt.Errorf("ListOffsets: %w", errNotInResponse))
@@ -520,11 +514,11 @@ func (c *Cluster) Read(ctx context.Context, r Replica, offset int64, maxBytes in
 // leader then adds that follower to the ISR. Follow returns one error per partition.
 func (c *Cluster) Follow(ctx context.Context, as Registration, ends []LogEnd) []error {
 	errs := make([]error, len(ends))
-	replicas := make([]Replica, len(ends))
+	indexesOn := map[int32][]int{}
 	for i, e := range ends {
-		replicas[i] = e.Replica
+		indexesOn[e.Broker] = append(indexesOn[e.Broker], i)
 	}
-	byBroker(replicas, func(broker int32, indexes []int) {
+	for broker, indexes := range indexesOn {
 		req := kmsg.NewPtrFetchRequest()
 		req.ReplicaState.ID = as.BrokerID
 		req.ReplicaState.Epoch = as.Epoch
@@ -543,7 +537,7 @@ func (c *Cluster) Follow(ctx context.Context, as Registration, ends []LogEnd) []
 				errs[i] = codeError(fmt.Sprintf("Fetch as a follower of broker %d", broker), p.ErrorCode, nil)
 			}
 		}
-	})
+	}
 	return errs
 }
 

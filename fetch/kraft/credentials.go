@@ -103,7 +103,6 @@ func readKagamiCredentials(ctx context.Context, source *fetch.Source) (fetch.Set
 func sourceController(
 	ctx context.Context, source *fetch.Source, brokers []fetch.Broker, mirror map[string]string,
 ) (*Controller, error) {
-	const protocol = "security.protocol"
 	configs := maps.Clone(mirror)
 	for key, value := range mirror {
 		if name, ok := strings.CutPrefix(key, ControllerPrefix); ok {

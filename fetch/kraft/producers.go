@@ -20,12 +20,8 @@ const producerPartitionsAtOnce = 500
 // LoggedProducers returns, by producer ID, the transactional producers that the replicas know. It leaves out the IDs
 // that the target cannot have issued. The replicas may be followers.
 func (c *Cluster) LoggedProducers(ctx context.Context, replicas []Replica) (map[int64]targets.LoggedProducer, error) {
-	byBroker := map[int32][]Replica{}
-	for _, r := range replicas {
-		byBroker[r.Broker] = append(byBroker[r.Broker], r)
-	}
 	var parts [][]Replica
-	for _, hosted := range byBroker {
+	for _, hosted := range byBroker(replicas) {
 		parts = slices.AppendSeq(parts, slices.Chunk(hosted, producerPartitionsAtOnce))
 	}
 

@@ -25,10 +25,7 @@ type Range struct {
 
 // Readable returns a range for each of the replicas, which may be followers. It asks all brokers at the same time.
 func (c *Cluster) Readable(ctx context.Context, replicas []Replica) map[Replica]Range {
-	onBroker := map[int32][]Replica{}
-	for _, r := range replicas {
-		onBroker[r.Broker] = append(onBroker[r.Broker], r)
-	}
+	onBroker := byBroker(replicas)
 	brokers := slices.Collect(maps.Keys(onBroker))
 	var mu sync.Mutex
 	ranges := make(map[Replica]Range, len(replicas))
