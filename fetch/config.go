@@ -114,9 +114,8 @@ func CheckAddresses(option, list string) error {
 }
 
 func parseAddress(item string) (addr, why string) {
-	if strings.Contains(item, "://") {
+	if _, rest, hasScheme := strings.Cut(item, "://"); hasScheme {
 		// Kafka clients also accept the listener syntax PLAINTEXT://host:port.
-		_, rest, _ := strings.Cut(item, "://")
 		item = rest
 	}
 	host, port, err := net.SplitHostPort(item)

@@ -147,7 +147,7 @@ func (c *connection) verifyClusterID(ctx context.Context) error {
 		return err
 	}
 	defer client.Close()
-	if _, err := c.requestMetadata(ctx, client, ""); err != nil {
+	if _, err := c.requestMetadata(ctx, client, []string{}); err != nil {
 		c.otherCluster = c.otherCluster || errors.Is(err, ErrOtherCluster)
 		return err
 	}
@@ -161,25 +161,14 @@ func (c *connection) verifyClusterID(ctx context.Context) error {
 	return nil
 }
 
-// requestMetadata requests the metadata of one topic, or of none if topic is empty. It returns
+// requestMetadata requests the metadata of the topics, or of all if topics is nil. It returns
 // ErrOtherCluster if the broker reports an unexpected cluster id.
 func (c *connection) requestMetadata(
-	ctx context.Context, client *kgo.Client, topic string,
+	ctx context.Context, client *kgo.Client, topics []string,
 ) (*kmsg.MetadataResponse, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{}
-	if topic != "" {
-		t := kmsg.NewMetadataRequestTopic()
-		t.Topic = new(topic)
-		req.Topics = append(req.Topics, t)
-	}
-	kresp, err := client.SeedBrokers()[0].Request(ctx, req)
+	resp, err := metadataRequest(topics).RequestWith(ctx, client.SeedBrokers()[0])
 	if err != nil {
 		return nil, err
-	}
-	resp, ok := kresp.(*kmsg.MetadataResponse)
-	if !ok {
-		return nil, errors.New("metadata: unexpected response type")
 	}
 	if id := resp.ClusterID; id != nil && c.clusterID != "" && *id != c.clusterID {
 		return nil, fmt.Errorf("%w: its cluster id is %s, expected %s", ErrOtherCluster, *id, c.clusterID)
@@ -192,7 +181,7 @@ func (c *connection) requestMetadata(
 func (c *connection) topicID(ctx context.Context, p *partition) (id messages.TopicID, found bool, err error) {
 	ctx, cancel := p.cancelOnRemoval(ctx)
 	defer cancel()
-	resp, err := c.requestMetadata(ctx, c.client, p.tp.Topic)
+	resp, err := c.requestMetadata(ctx, c.client, []string{p.tp.Topic})
 	if err != nil {
 		return id, false, &ConnectionError{Address: c.address, Request: "Metadata", Err: err}
 	}

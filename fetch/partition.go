@@ -220,9 +220,6 @@ func (p *partition) remove(b *Budget) <-chan struct{} {
 		p.abort()
 	}
 	p.lag.reset()
-	if p.running == nil {
-		return nil
-	}
 	return p.running
 }
 

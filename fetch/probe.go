@@ -27,9 +27,7 @@ const probeChunk = 2000
 func (s *Source) Probe(ctx context.Context) (Cluster, error) { return probeSeed(ctx, s.client) }
 
 func probeSeed(ctx context.Context, client *kgo.Client) (Cluster, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{}
-	resp, err := req.RequestWith(ctx, client.SeedBrokers()[0])
+	resp, err := metadataRequest([]string{}).RequestWith(ctx, client.SeedBrokers()[0])
 	if err != nil {
 		return Cluster{}, ExplainClosed(err)
 	}
@@ -54,10 +52,7 @@ func (s *Source) UnreadableTopics(ctx context.Context, b Broker, topics []string
 				Partitions: []kmsg.FetchRequestTopicPartition{part},
 			})
 		}
-		kresp, err := s.client.Broker(int(b.ID)).Request(ctx, cappedFetch{
-			FetchRequest: req,
-			highest:      fetchVersionByName,
-		})
+		kresp, err := s.client.Broker(int(b.ID)).Request(ctx, capFetchVersion(req, false))
 		if err != nil {
 			return nil, &ConnectionError{Address: b.Address(), Request: "Fetch", Err: err}
 		}

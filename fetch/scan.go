@@ -15,12 +15,11 @@ const recordBytesMin = 7
 
 // Scanned is the result of validating the batches of a partition's response.
 type Scanned struct {
-	Good      []byte // the leading complete, valid batches; a subslice of the input
-	Batches   int
-	Next      int64 // offset after the last valid batch, or the fetch offset if there is none
-	MaxEpoch  int32 // highest leader epoch in Good, or NoEpoch
-	LastEpoch int32 // leader epoch of the last batch in Good, or NoEpoch
-	MinEpoch  int32 // lowest leader epoch in Good, or NoEpoch
+	Good     []byte // the leading complete, valid batches; a subslice of the input
+	Batches  int
+	Next     int64 // offset after the last valid batch, or the fetch offset if there is none
+	MaxEpoch int32 // highest leader epoch in Good, or NoEpoch
+	MinEpoch int32 // lowest leader epoch in Good, or NoEpoch
 	// Below is the base offset of the first batch if that batch starts below the fetch offset, and
 	// NoOffset otherwise. This happens when DeleteRecords has moved the source's log start into a
 	// batch.
@@ -70,7 +69,6 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 			s.Below = h.BaseOffset
 		}
 		s.MaxEpoch = max(s.MaxEpoch, h.LeaderEpoch)
-		s.LastEpoch = h.LeaderEpoch
 		s.Batches++
 		s.Next = h.LastOffset() + 1
 		pos += n
@@ -81,11 +79,10 @@ func Scan(tp messages.TopicPartition, b []byte, fetchOffset int64, batchBytesMax
 
 func emptyScan(fetchOffset int64) Scanned {
 	return Scanned{
-		Next:      fetchOffset,
-		MaxEpoch:  messages.NoEpoch,
-		LastEpoch: messages.NoEpoch,
-		MinEpoch:  messages.NoEpoch,
-		Below:     messages.NoOffset,
+		Next:     fetchOffset,
+		MaxEpoch: messages.NoEpoch,
+		MinEpoch: messages.NoEpoch,
+		Below:    messages.NoOffset,
 	}
 }
 

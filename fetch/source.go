@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,9 +58,7 @@ type Source struct {
 
 // NewSource returns a Source. It does not connect until the first request. ctx only selects its network.
 func NewSource(ctx context.Context, cfg SourceConfig) (*Source, error) {
-	if cfg.RequestTimeout == 0 {
-		cfg.RequestTimeout = 30 * time.Second
-	}
+	cfg.RequestTimeout = cmp.Or(cfg.RequestTimeout, 30*time.Second)
 	if cfg.Log == nil {
 		return nil, errors.New("source config: no logger")
 	}
@@ -108,23 +107,19 @@ func (s *Source) Close() error {
 
 // ClusterID returns the source's cluster id.
 func (s *Source) ClusterID(ctx context.Context) (string, error) {
-	c, err := s.requestMetadata(ctx, []string{})
+	c, err := s.Topics(ctx, []string{})
 	return c.ID, err
 }
 
 // Brokers returns the source's live brokers.
 func (s *Source) Brokers(ctx context.Context) ([]Broker, error) {
-	c, err := s.requestMetadata(ctx, []string{})
+	c, err := s.Topics(ctx, []string{})
 	return c.Brokers, err
 }
 
 // Topics describes the named topics, or all topics including internal ones if names is nil. It
 // never triggers automatic topic creation.
 func (s *Source) Topics(ctx context.Context, names []string) (Cluster, error) {
-	return s.requestMetadata(ctx, names)
-}
-
-func (s *Source) requestMetadata(ctx context.Context, names []string) (Cluster, error) {
 	return s.metadataFrom(ctx, s.client, names)
 }
 
@@ -143,13 +138,9 @@ func metadataRequest(names []string) *kmsg.MetadataRequest {
 }
 
 func (s *Source) metadataFrom(ctx context.Context, broker kmsg.Requestor, names []string) (Cluster, error) {
-	kresp, err := broker.Request(ctx, metadataRequest(names))
+	resp, err := metadataRequest(names).RequestWith(ctx, broker)
 	if err != nil {
 		return Cluster{}, s.connectionError("Metadata", err)
-	}
-	resp, ok := kresp.(*kmsg.MetadataResponse)
-	if !ok {
-		return Cluster{}, errors.New("metadata: unexpected response type")
 	}
 	return clusterFromMetadata(resp)
 }

@@ -41,7 +41,7 @@ func (a SourceACL) ACL() messages.ACL {
 // ACLs returns all ACLs of the source, and never a partial list. The error wraps
 // [ErrSecurityDisabled] if the source has no authorizer.
 func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) {
-	resp, err := s.Request(ctx, describeAllACLs())
+	resp, err := describeAllACLs().RequestWith(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -50,14 +50,14 @@ func (s *Source) ACLs(ctx context.Context) ([]SourceACL, error) {
 
 // ACLsOf is like [Source.ACLs] but queries one broker, whose metadata may be out of date.
 func (s *Source) ACLsOf(ctx context.Context, b Broker) ([]SourceACL, error) {
-	resp, err := s.client.Broker(int(b.ID)).Request(ctx, describeAllACLs())
+	resp, err := describeAllACLs().RequestWith(ctx, s.client.Broker(int(b.ID)))
 	if err != nil {
 		return nil, s.connectionError("DescribeAcls", err)
 	}
 	return listedACLs(resp)
 }
 
-func describeAllACLs() kmsg.Request {
+func describeAllACLs() *kmsg.DescribeACLsRequest {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType = kmsg.ACLResourceTypeAny
 	req.ResourcePatternType = kmsg.ACLResourcePatternTypeAny
@@ -66,11 +66,7 @@ func describeAllACLs() kmsg.Request {
 	return req
 }
 
-func listedACLs(kresp kmsg.Response) ([]SourceACL, error) {
-	resp, ok := kresp.(*kmsg.DescribeACLsResponse)
-	if !ok {
-		return nil, errors.New("describe acls: unexpected response type")
-	}
+func listedACLs(resp *kmsg.DescribeACLsResponse) ([]SourceACL, error) {
 	if resp.ErrorCode == kerr.SecurityDisabled.Code {
 		return nil, fmt.Errorf("read ACLs: %w", ErrSecurityDisabled)
 	}

@@ -2,7 +2,6 @@ package fetch
 
 import (
 	"context"
-	"errors"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -37,11 +36,7 @@ func (s *Source) DeferredConfigs(ctx context.Context, names []string) (map[strin
 	}
 	resp, err := (&wire.ListClusterMirrorsRequest{TopicNames: names}).RequestWith(ctx, s.client)
 	if err != nil {
-		return nil, &ConnectionError{
-			Address: strings.Join(s.cfg.Source.Bootstrap, ","),
-			Request: "ListClusterMirrors",
-			Err:     err,
-		}
+		return nil, s.connectionError("ListClusterMirrors", err)
 	}
 	out := map[string]map[string]string{}
 	for _, t := range resp.Topics {
@@ -69,13 +64,9 @@ func describeTopicConfigs(
 		req.Resources = append(req.Resources, r)
 		out[n] = TopicConfigs{Err: codeError("DescribeConfigs of "+n, codeUnknownTopic, nil)}
 	}
-	kresp, err := to.Request(ctx, req)
+	resp, err := req.RequestWith(ctx, to)
 	if err != nil {
 		return nil, &ConnectionError{Address: address, Request: "DescribeConfigs", Err: err}
-	}
-	resp, ok := kresp.(*kmsg.DescribeConfigsResponse)
-	if !ok {
-		return nil, errors.New("describe configs: unexpected response type")
 	}
 	for _, r := range resp.Resources {
 		c := TopicConfigs{

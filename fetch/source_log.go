@@ -34,7 +34,7 @@ type sourceLog struct {
 
 // openLog looks up the partition's leader on the source and returns a reader for its log.
 func (s *Source) openLog(ctx context.Context, tp messages.TopicPartition) (sourceLog, error) {
-	c, err := s.requestMetadata(ctx, []string{tp.Topic})
+	c, err := s.Topics(ctx, []string{tp.Topic})
 	if err != nil {
 		return sourceLog{}, err
 	}
@@ -179,7 +179,7 @@ func (l sourceLog) readBatches(ctx context.Context, offset int64, maxBytes int) 
 	req.MinBytes = 1
 	req.MaxWaitMillis = readWaitMillis
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: l.tp.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
-	kresp, err := l.request(ctx, cappedFetch{FetchRequest: req, highest: fetchVersionByName})
+	kresp, err := l.request(ctx, capFetchVersion(req, false))
 	if err != nil {
 		return nil, err
 	}

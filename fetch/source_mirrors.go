@@ -152,12 +152,7 @@ func (m Mirrors) StartOffsets(ownID, topic string) messages.StartOffsets {
 // cluster, directly or through others, and not all of its partitions are STOPPED there. The result is
 // inconclusive if the error wraps [ErrMirrorMoving] or [ErrLoopUnknown].
 func (m Mirrors) CheckLoop(topic string) error {
-	names := make([]string, 0, len(m.Mirrors))
-	for name := range m.Mirrors {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(m.Mirrors)) {
 		sm := m.Mirrors[name]
 		partition, isRunning := sm.running[topic]
 		switch {
@@ -209,7 +204,7 @@ func (s *Source) AllMirrors(ctx context.Context, downstream ...string) (Mirrors,
 	if err != nil || (!m.Supported && !m.Disabled) {
 		return m, err
 	}
-	c, err := s.requestMetadata(ctx, nil)
+	c, err := s.Topics(ctx, nil)
 	if err != nil {
 		return Mirrors{}, err
 	}
@@ -321,13 +316,9 @@ func (s *Source) describeMirrorsOnBroker(ctx context.Context, b Broker, into *Mi
 	}
 	req := wire.NewDescribeClusterMirrorsRequest()
 	req.MirrorNames = []string{}
-	kresp, err := broker.Request(ctx, &req)
+	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {
 		return false, &ConnectionError{Address: b.Address(), Request: "DescribeClusterMirrors", Err: err}
-	}
-	resp, ok := kresp.(*wire.DescribeClusterMirrorsResponse)
-	if !ok {
-		return false, errors.New("describe cluster mirrors: unexpected response type")
 	}
 	const unsupportedVersion = 35
 	if resp.ErrorCode == unsupportedVersion {
@@ -432,13 +423,9 @@ func apiVersions(ctx context.Context, broker kmsg.Requestor, b Broker) (*kmsg.Ap
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName = softwareName
 	req.ClientSoftwareVersion = softwareVersion
-	kresp, err := broker.Request(ctx, req)
+	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {
 		return nil, &ConnectionError{Address: b.Address(), Request: "ApiVersions", Err: err}
-	}
-	resp, ok := kresp.(*kmsg.ApiVersionsResponse)
-	if !ok {
-		return nil, errors.New("api versions: unexpected response type")
 	}
 	return resp, codeError("ApiVersions", resp.ErrorCode, nil)
 }

@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -66,18 +67,10 @@ type WorkerConfig struct {
 }
 
 func (c WorkerConfig) withDefaults() WorkerConfig {
-	if c.MaxWait == 0 {
-		c.MaxWait = 500 * time.Millisecond
-	}
-	if c.MinBytes == 0 {
-		c.MinBytes = 1
-	}
-	if c.MaxBytes == 0 {
-		c.MaxBytes = 10 << 20
-	}
-	if c.PartitionMaxBytes == 0 {
-		c.PartitionMaxBytes = 1 << 20
-	}
+	c.MaxWait = cmp.Or(c.MaxWait, 500*time.Millisecond)
+	c.MinBytes = cmp.Or(c.MinBytes, 1)
+	c.MaxBytes = cmp.Or(c.MaxBytes, 10<<20)
+	c.PartitionMaxBytes = cmp.Or(c.PartitionMaxBytes, 1<<20)
 	if c.Budget == nil {
 		c.Budget = NewBudget(1 << 62)
 	}
@@ -87,18 +80,10 @@ func (c WorkerConfig) withDefaults() WorkerConfig {
 	c.MaxBytes = min(c.MaxBytes, sizeLimit)
 	c.PartitionMaxBytes = min(c.PartitionMaxBytes, sizeLimit)
 	c.WindowMaxBytes = min(c.WindowMaxBytes, sizeLimit)
-	if c.AppendBytesMax == 0 {
-		c.AppendBytesMax = frameBytesMax
-	}
-	if c.RequestTimeout == 0 {
-		c.RequestTimeout = 30 * time.Second
-	}
-	if c.Credit == 0 {
-		c.Credit = 2 * int(c.PartitionMaxBytes)
-	}
-	if c.Appenders == 0 {
-		c.Appenders = 8
-	}
+	c.AppendBytesMax = cmp.Or(c.AppendBytesMax, frameBytesMax)
+	c.RequestTimeout = cmp.Or(c.RequestTimeout, 30*time.Second)
+	c.Credit = cmp.Or(c.Credit, 2*int(c.PartitionMaxBytes))
+	c.Appenders = cmp.Or(c.Appenders, 8)
 	c.AppendersMax = max(c.AppendersMax, c.Appenders)
 	if c.Stats == nil {
 		c.Stats = NewStats(c.Clock)
