@@ -217,8 +217,7 @@ func (f *fetcherPool) fetcherFor(c actor.Context, tp messages.TopicPartition, le
 	if child != nil && child.address != leader.Address() {
 		f.log.Info("source broker address changed, restarting its fetcher", zap.Stringer("fetcher", key),
 			zap.String("new_address", leader.Address()))
-		moved := leader
-		f.moveFetcherToNewAddress(c, child, &moved)
+		f.moveFetcherToNewAddress(c, child, leader)
 		child = nil
 	}
 	if child == nil {
@@ -256,7 +255,7 @@ func (f *fetcherPool) retireFetcher(c actor.Context, child *fetcherChild, reassi
 
 // moveFetcherToNewAddress stops a fetcher and moves its partitions to a new fetcher for the source
 // leader's new address.
-func (f *fetcherPool) moveFetcherToNewAddress(c actor.Context, child *fetcherChild, leader *fetch.Leader) {
+func (f *fetcherPool) moveFetcherToNewAddress(c actor.Context, child *fetcherChild, leader fetch.Leader) {
 	f.retireFetcher(c, child, true)
 	for _, p := range f.assignments {
 		if p.child == child && p.next != nil && p.next.leader.ID == leader.ID {

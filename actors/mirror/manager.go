@@ -138,10 +138,7 @@ func (ms *Manager) newShared(mirror string) *syncrun.Shared {
 }
 
 func (ms *Manager) findHandle(name string) *mirrorHandle {
-	v, ok := ms.handles.Load(name)
-	if !ok {
-		return nil
-	}
+	v, _ := ms.handles.Load(name)
 	h, _ := v.(*mirrorHandle)
 	return h
 }

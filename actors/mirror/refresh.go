@@ -198,12 +198,12 @@ func (r refresher) logFailure(what string, err error) {
 }
 
 func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome source.Outcome) {
-	for part := range syncrun.Chunks(plan.Identified, configChunkSize, nil) {
+	for part := range slices.Chunk(plan.Identified, configChunkSize) {
 		r.log.Info("storing the ids of source topics", zap.Int("count", len(part)),
 			topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "store source topic ids", messages.UpdateTopicStarts{Topics: part})
 	}
-	for part := range syncrun.Chunks(plan.Removed, cycleTopicsMax, nil) {
+	for part := range slices.Chunk(plan.Removed, cycleTopicsMax) {
 		r.log.Info("moving ephemeral topics that the source has deleted to the quarantine", zap.Int("count", len(part)),
 			topicsField(part, topicName))
 		r.submit(ctx, "remove ephemeral topics", messages.QuarantineTopics{
@@ -220,7 +220,7 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 		outcome.GrowRefused = cmp.Or(r.submit(ctx, "add partitions",
 			messages.CreatePartitions{Topics: part, Mirror: true}), outcome.GrowRefused)
 	}
-	for part := range syncrun.Chunks(plan.Bumps, cycleBumpsMax, nil) {
+	for part := range slices.Chunk(plan.Bumps, cycleBumpsMax) {
 		actors.FaultPoint("mirror", "bump", "before")
 		errs, err := r.host.Bump(ctx, part)
 		actors.FaultPoint("mirror", "bump", "after")
@@ -239,7 +239,7 @@ func (r refresher) executePlan(ctx context.Context, plan source.Plan) (outcome s
 }
 
 func (r refresher) storeDeletions(ctx context.Context, updates []messages.StartUpdate) {
-	for part := range syncrun.Chunks(updates, configChunkSize, nil) {
+	for part := range slices.Chunk(updates, configChunkSize) {
 		r.log.Info("recording which topics the source has deleted", zap.Int("count", len(part)),
 			topicsField(part, func(u messages.StartUpdate) string { return u.Topic }))
 		r.submit(ctx, "record deleted topics", messages.UpdateTopicStarts{Topics: part})

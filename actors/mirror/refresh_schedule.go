@@ -103,10 +103,7 @@ func (m *mirrorActor) refreshAfter(c actor.Context, d time.Duration) {
 	if m.stopTimer != nil {
 		m.stopTimer()
 	}
-	root := c.ActorSystem().Root
-	self := c.Self()
-	epoch := m.timerEpoch
-	m.stopTimer = m.Clock.AfterFunc(d, func() { root.Send(self, refreshTick{epoch: epoch}) })
+	m.stopTimer = actors.SendAfter(c, m.Clock, d, refreshTick{epoch: m.timerEpoch})
 }
 
 // onRefreshDone applies the result of a refresh and schedules the next one.

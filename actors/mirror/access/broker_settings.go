@@ -249,10 +249,7 @@ func (s *Pass) storeAutoCreation(ctx context.Context, mi *metadata.Mirror, value
 // autoCreation returns a note if the source creates missing topics and the standby does not.
 func (j *judgement) autoCreation() []protection.Finding {
 	isOff := func(n messages.Node) bool {
-		dynamic := map[string]string{}
-		maps.Copy(dynamic, j.image.BrokerDefaultConfig())
-		maps.Copy(dynamic, j.image.BrokerOwnConfig(n.ID))
-		return !config.BrokerValues(dynamic, j.static).Bool(config.AutoCreateTopics)
+		return !config.BrokerValues(j.image.BrokerConfig(n.ID), j.static).Bool(config.AutoCreateTopics)
 	}
 	off := slices.ContainsFunc(j.image.Nodes(), isOff)
 	fix := "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers " +

@@ -245,14 +245,10 @@ func (j *judgement) transactionalIDRisk(
 
 func joinSome(names []string) string {
 	var shown []string
-	for _, name := range names[:min(len(names), findingsShown)] {
+	for _, name := range names {
 		shown = append(shown, fmt.Sprintf("%.200s", name))
 	}
-	text := strings.Join(shown, ", ")
-	if len(names) > findingsShown {
-		text += fmt.Sprintf(" and %d more", len(names)-findingsShown)
-	}
-	return text
+	return messages.ListAtMost(shown, findingsShown)
 }
 
 // aclNotes returns one note for all ACLs that differ only in the literal name of a topic or group. It

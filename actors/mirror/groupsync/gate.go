@@ -280,25 +280,23 @@ func (h *horizon) describe(r *source.Rounds, holderPaused bool, heldGroups []str
 // askCoordinator requests the horizon from the mirror's coordinator. The response gives the horizon's age, which is
 // subtracted from the time of the request. A slow response can therefore only make the horizon earlier.
 func (g *Gate) askCoordinator(ctx context.Context) {
-	t := g.shared.Host.Image().Topic(messages.MirrorStateTopic)
-	if t == nil {
+	coordinator := actors.MirrorCoordinator(g.shared.Host.Image(), g.shared.Mirror).Leader
+	if coordinator == messages.NoNode {
 		return
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, horizonTimeout, messages.ErrTimedOut)
 	defer cancel()
-	coordinator := t.Partitions[messages.CoordinatorShard(g.shared.Mirror, int32(len(t.Partitions)))].Leader
 	asked := g.shared.Clock.Now()
 	res, err := actors.Horizon.Call(ctx, g.bus, coordinator, &pb.HorizonQuery{Mirror: g.shared.Mirror})
-	if err == nil {
-		g.overtaken.Store(new(res.GetOvertakenTopics()))
+	if err != nil {
+		return
 	}
-	for at, age := range map[*atomic.Pointer[time.Time]]int64{
-		&g.released: res.GetAgeMillis(),
-		&g.at:       res.GetCopiedAgeMillis(),
-	} {
-		if err == nil && age > 0 {
-			at.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
-		}
+	g.overtaken.Store(new(res.GetOvertakenTopics()))
+	if age := res.GetAgeMillis(); age > 0 {
+		g.released.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
+	}
+	if age := res.GetCopiedAgeMillis(); age > 0 {
+		g.at.Store(new(asked.Add(-time.Duration(age) * time.Millisecond)))
 	}
 }
 
