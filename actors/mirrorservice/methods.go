@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"kagami/actors"
@@ -12,6 +11,7 @@ import (
 	"kagami/actors/mirror/access"
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	pb "kagami/messages/proto"
 	"kagami/persistence/metadata"
@@ -77,11 +77,9 @@ func runOnLeaders[Request, Response any](
 	}
 	responses := make([]Response, len(nodes))
 	errs := make([]error, len(nodes))
-	var calls sync.WaitGroup
-	for i, node := range nodes {
-		calls.Go(func() { responses[i], errs[i] = method.Call(ctx, n.config.Bus, node, request) })
-	}
-	calls.Wait()
+	parallel.For(len(nodes), len(nodes), func(i int) {
+		responses[i], errs[i] = method.Call(ctx, n.config.Bus, nodes[i], request)
+	})
 	failures := map[string]error{}
 	for i, node := range nodes {
 		if errs[i] == nil {

@@ -160,12 +160,7 @@ func (w *oldSourceWatch) addBaselines(
 func (n *Node) Stops(
 	ctx context.Context, mirror string, topics []*metadata.Topic,
 ) (map[messages.TopicPartition]messages.Progress, error) {
-	var partitions []messages.TopicPartition
-	for _, t := range topics {
-		for i := range int32(len(t.Partitions)) {
-			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: i})
-		}
-	}
+	partitions := partitionsOf(topics...)
 	stops := map[messages.TopicPartition]messages.Progress{}
 	if len(partitions) == 0 {
 		return stops, nil

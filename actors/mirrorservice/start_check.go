@@ -9,14 +9,13 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"kagami/actors"
 	"kagami/actors/controller"
 	"kagami/actors/mirror"
 	"kagami/actors/partition"
 	"kagami/fetch"
 	"kagami/fsm/cycle"
+	"kagami/internal/parallel"
 	"kagami/internal/plural"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -218,10 +217,7 @@ func (n *Node) LastMirrorEpochs(ctx context.Context, t *metadata.Topic) (message
 	if t.Mirror == "" {
 		return earlier, nil
 	}
-	tps := make([]messages.TopicPartition, len(t.Partitions))
-	for i := range t.Partitions {
-		tps[i] = messages.TopicPartition{Topic: t.Name, Partition: int32(i)}
-	}
+	tps := partitionsOf(t)
 	states, err := n.Partitions.ReadStates(ctx, t.Mirror, tps)
 	if err != nil {
 		return nil, err
@@ -238,6 +234,15 @@ func (n *Node) LastMirrorEpochs(ctx context.Context, t *metadata.Topic) (message
 		}
 	}
 	return epochs, nil
+}
+
+func partitionsOf(topics ...*metadata.Topic) (partitions []messages.TopicPartition) {
+	for _, t := range topics {
+		for i := range int32(len(t.Partitions)) {
+			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: i})
+		}
+	}
+	return partitions
 }
 
 // CheckDelete checks that a mirror may be deleted: every partition of its topics must be STOPPED or
@@ -273,18 +278,13 @@ func (n *Node) planLocalPartitions(ctx context.Context, r planRequest) ([]messag
 			}
 		}
 	}
-	var group errgroup.Group
-	group.SetLimit(planParallelism)
-	for i := range rows {
-		group.Go(func() error {
-			if err := n.Partitions.PlanStart(ctx, r.Mirror, r.Topics[rows[i].Topic], &rows[i]); err != nil {
-				rows[i].Unknown = true
-				rows[i].Reason = err.Error()
-			}
-			return nil
-		})
-	}
-	return rows, group.Wait()
+	parallel.For(len(rows), planParallelism, func(i int) {
+		if err := n.Partitions.PlanStart(ctx, r.Mirror, r.Topics[rows[i].Topic], &rows[i]); err != nil {
+			rows[i].Unknown = true
+			rows[i].Reason = err.Error()
+		}
+	})
+	return rows, nil
 }
 
 func newPlannedStart(topic string, index int32) messages.PlannedStart {
@@ -398,12 +398,7 @@ func (n *Node) listSource(
 func (n *Node) CopiedEnds(
 	ctx context.Context, mirror string, topics []*metadata.Topic,
 ) (map[string][]messages.CopiedEnd, error) {
-	var partitions []messages.TopicPartition
-	for _, t := range topics {
-		for i := range t.Partitions {
-			partitions = append(partitions, messages.TopicPartition{Topic: t.Name, Partition: int32(i)})
-		}
-	}
+	partitions := partitionsOf(topics...)
 	states, err := n.Partitions.ReadStates(ctx, mirror, partitions)
 	if err != nil {
 		return nil, err
