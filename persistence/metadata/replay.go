@@ -164,7 +164,7 @@ func (s *Store) wasSkipped(offset int64) bool {
 func fullDelta(old, img *Image) Delta {
 	d := Delta{
 		Old: old, New: img, Topics: make(map[string]struct{}), Mirrors: make(map[string]struct{}),
-		Brokers: true, Groups: true, Quotas: true, ClientMetrics: true, ACLs: true, Secrets: true,
+		Brokers: true, Groups: true, Quotas: true, ClientMetrics: true, ACLs: true, Targets: true, Secrets: true,
 	}
 	for _, i := range []*Image{old, img} {
 		for _, t := range i.sorted {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"reflect"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -114,6 +115,11 @@ func TestStoreSkipsGapWithPeerSnapshot(t *testing.T) {
 	for _, img := range []*Image{d.Old, d.New} {
 		for _, topic := range img.Topics() {
 			require.Contains(t, d.Topics, topic.Name)
+		}
+	}
+	for field, changed := range reflect.ValueOf(d).Fields() {
+		if changed.Kind() == reflect.Bool && field.Name != "Rekeyed" { // the store purges its files in any case
+			require.True(t, changed.Bool(), "subscribers would miss a change of %s", field.Name)
 		}
 	}
 	require.True(t, s.wasSkipped(at+1))
