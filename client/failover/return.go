@@ -219,14 +219,10 @@ func (s *returnSwitchover) checkLateCommits(ctx context.Context, idle sourceStat
 	if len(late) == 0 {
 		return nil
 	}
-	return newError(
-		ErrSourceInUse,
-		late,
-		"the topics are writable, but groups committed offsets on Kagami just before "+
-			"it rejected writes:%s\nAn application that commits a job before it sends the result may skip that job. If one "+
-			"reports a rejected write, reset its group to the earlier offsets.",
-		bulletList(late),
-	)
+	const format = "the topics are writable, but groups committed offsets on Kagami just before it rejected writes:" +
+		"%s\nAn application that commits a job before it sends the result may skip that job. " +
+		"If one reports a rejected write, reset its group to the earlier offsets."
+	return newError(ErrSourceInUse, late, format, bulletList(late))
 }
 
 // drain has the copy read back, and waits until that keeps up and the clients have stopped. r is the result of a plan.
