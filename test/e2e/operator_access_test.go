@@ -98,15 +98,11 @@ func (o *operator) grant(s *service) {
 			kmsg.ACLPermissionTypeAllow,
 		}
 	}
-	require.NoError(o.t, addACLs(
-		o.ctx,
-		s.writer.Side,
-		allow(
-			kmsg.ACLOperationRead,
-			kmsg.ACLResourceTypeTopic,
-		),
+	acls := []aclBinding{
+		allow(kmsg.ACLOperationRead, kmsg.ACLResourceTypeTopic),
 		allow(kmsg.ACLOperationWrite, kmsg.ACLResourceTypeTopic),
 		allow(kmsg.ACLOperationRead, kmsg.ACLResourceTypeGroup),
 		allow(kmsg.ACLOperationWrite, kmsg.ACLResourceTypeTransactionalId),
-	))
+	}
+	require.NoError(o.t, addACLs(o.ctx, s.writer.Side, acls...))
 }

@@ -171,6 +171,10 @@ func startKafkaSite(t *testing.T, name, clusterID string, withACLs bool) *site {
 	t.Helper()
 	ports, err := proc.Ports(1)
 	require.NoError(t, err)
+	var login []kgo.Opt
+	if withACLs {
+		login = append(login, loginAs(adminUser))
+	}
 	c := startProxiedTarget(t, 1, clusterID, func(_ int, all map[string]string) {
 		// The broker sends transaction markers to itself, which must continue while it is cut off.
 		all["listeners"] += ",BROKERS://" + proc.Addr(ports[0])
@@ -181,7 +185,7 @@ func startKafkaSite(t *testing.T, name, clusterID string, withACLs bool) *site {
 		if withACLs {
 			requireLogins(all)
 		}
-	})
+	}, login...)
 	s := &site{address: c.links[1][0].Addr(), kafka: c}
 	s.options = []kgo.Opt{kgo.Dialer(func(ctx context.Context, network, address string) (net.Conn, error) {
 		if address == s.address {
@@ -189,13 +193,11 @@ func startKafkaSite(t *testing.T, name, clusterID string, withACLs bool) *site {
 		}
 		return new(net.Dialer).DialContext(ctx, network, address)
 	})}
-	options := s.options
 	if withACLs {
-		options = append(slices.Clip(options), loginAs(adminUser))
 		s.login = filepath.Join(t.TempDir(), "site.properties")
 		writeLogin(t, s.login, adminUser, "bootstrap.servers="+s.address)
 	}
-	s.Side = connectSide(t, name, s.address, options...)
+	s.Side = connectSide(t, name, s.address, slices.Concat(s.options, login)...)
 	return s
 }
 

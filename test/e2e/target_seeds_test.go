@@ -79,7 +79,13 @@ type proxiedTarget struct {
 }
 
 // startProxiedTarget lets edit, unless it is nil, change the configs of each broker and add one listener.
-func startProxiedTarget(t *testing.T, brokers int, clusterID string, edit func(int, map[string]string)) proxiedTarget {
+func startProxiedTarget(
+	t *testing.T,
+	brokers int,
+	clusterID string,
+	edit func(int, map[string]string),
+	login ...kgo.Opt,
+) proxiedTarget {
 	t.Helper()
 	c := proxiedTarget{links: map[int][]*proxy.Faulty{}}
 	var voters []string
@@ -93,7 +99,7 @@ func startProxiedTarget(t *testing.T, brokers int, clusterID string, edit func(i
 		voters = append(voters, fmt.Sprint(id, "@", c.links[id][1].Addr()))
 	}
 	c.Cluster = kafka.Start(t, kafka.Options{
-		Brokers: brokers, ClusterID: clusterID,
+		Brokers: brokers, ClusterID: clusterID, ClientOptions: login,
 		Properties: settings(fmt.Sprint("min.insync.replicas=", min(brokers, 2)), "broker.session.timeout.ms=9000",
 			"controller.quorum.voters="+strings.Join(voters, ",")),
 		EditProperties: func(id int, all map[string]string) {

@@ -22,7 +22,7 @@ func (c *Cluster) Client(opts ...kgo.Opt) (*kgo.Client, error) {
 	if s := c.Security(); s != nil {
 		opts = append(s.ClientOptions(s.Broker), opts...)
 	}
-	return testkit.NewClient(c.Bootstrap(), opts...)
+	return testkit.NewClient(c.Bootstrap(), slices.Concat(c.opts.ClientOptions, opts)...)
 }
 
 // ActiveController waits until a running node leads the KRaft quorum, and returns its id.

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"kagami/test/kafka/proc"
 )
 
@@ -49,6 +51,8 @@ type Options struct {
 	// Secure makes every listener use SASL_SSL with PLAIN and enables ACLs. It requires KRaft and
 	// [Start]. See [Cluster.Security].
 	Secure bool
+	// ClientOptions are added to those of [Cluster.Client], for example a login that EditProperties requires.
+	ClientOptions []kgo.Opt
 	// Stopped formats the storage but starts no broker. See [Cluster.Command].
 	Stopped bool
 
