@@ -178,7 +178,7 @@ func (s *Service) StoredSettings(mirror string, ofReturn bool) (map[string]strin
 func (s *Service) Connect(ctx context.Context, t messages.Target) (c Connection, err error) {
 	stored, err := s.StoredSettings(t.Mirror, t.Return != nil)
 	if err != nil {
-		return c, err
+		return c, fmt.Errorf("%w; to store the settings again, %s", err, plan.SettingsAdvice(t.Return != nil))
 	}
 	if c.Settings, err = s.OpenSettings(t.Mirror, stored); err != nil {
 		return c, err

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"kagami/fsm/plan"
 	"kagami/messages"
 	"kagami/messages/targets"
 )
@@ -426,7 +427,8 @@ func (s step) lead(log Log) (PartitionState, error) {
 		s.steer.ISR = append(s.steer.ISR, change)
 		s.waiting = true
 	case s.part.leader.Silent(s.Now):
-		err := fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting", s.Guest)
+		err := fmt.Errorf("the target does not fetch from %s; see docs/how-to/return.md#troubleshooting, "+
+			"and to change a setting, %s", s.Guest, plan.SettingsAdvice(s.isReturn()))
 		return PartitionServing, err
 	}
 	return PartitionServing, cmp.Or(s.part.readErr, log.Err)

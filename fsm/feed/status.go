@@ -108,7 +108,7 @@ func (p reporter) describe() Status {
 	s.Findings = slices.Concat(s.Findings, p.describeDifferences(), p.describeUndeletable(), p.access.findings)
 	s.Findings = append(s.Findings, p.epochs.findings...)
 	if len(s.Topics) > 0 {
-		s.Findings = append(s.Findings, p.cycles.findings()...)
+		s.Findings = append(s.Findings, p.cycles.findings(p.Stored.Address)...)
 	}
 	if p.cycles.outrun && p.Now.Sub(p.cycles.completeAt) >= StalledAfter {
 		text := "records that the target lacks are no longer kept here, as happens when a disk is nearly full; " +
@@ -197,7 +197,7 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 	}
 }
 
-func (g *cycles) findings() []protection.Finding {
+func (g *cycles) findings(target string) []protection.Finding {
 	return slices.DeleteFunc([]protection.Finding{
 		{
 			Kind:   protection.KindTargetGroups,
@@ -210,6 +210,7 @@ func (g *cycles) findings() []protection.Finding {
 			Risk:   true,
 			Groups: g.skipped.denied,
 			Text:   "offsets are not copied to the target; grant the guest's user READ on each group there",
+			Fix:    plan.GrantAdvice(target),
 		},
 		{
 			Kind:   protection.KindTargetGroups,
@@ -254,7 +255,9 @@ func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 	}
 
 	problem = oneLine(p.problems[topics[0]])
+	var fix string
 	if errors.Is(p.problems[topics[0]], targets.ErrTopicDenied) {
+		fix = plan.GrantAdvice(p.Stored.Address)
 		problem = "the guest's user lacks permissions there; " +
 			"grant it CREATE, READ, ALTER and ALTER_CONFIGS on the topic"
 	}
@@ -267,6 +270,7 @@ func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 		Risk:  true,
 		Since: p.stalledAt,
 		Text:  "the target is not being fed: " + problem,
+		Fix:   fix,
 	}
 	if topics[0] != "" {
 		f.Topics = topics

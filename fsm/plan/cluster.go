@@ -103,9 +103,14 @@ func (j *judge) version() {
 	}
 }
 
+// GrantAdvice says how to give the guest's user its permissions on the target at address.
+func GrantAdvice(address string) string {
+	return "Delete any ACL on the target that denies this. Then, with an administrator's login in FILE, " +
+		"run: kagami acl grant guest User:NAME -b " + address + " --command-config FILE"
+}
+
 func (j *judge) permissions() {
-	fix := "Delete any ACL on the target that denies this. Then, with an administrator's login in FILE, " +
-		"run: kagami acl grant guest User:NAME -b " + j.Address + " --command-config FILE"
+	fix := GrantAdvice(j.Address)
 	user := strings.TrimSpace("the user " + j.User)
 	if denied := j.Cluster.Denied; len(denied) > 0 {
 		text := user + " lacks these permissions on the target's cluster: " + strings.Join(denied, ", ") +

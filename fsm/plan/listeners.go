@@ -84,12 +84,22 @@ func (s *Survey) Doubt() string {
 	return ""
 }
 
-func (j *judge) listeners() {
-	command := "kagami target add"
-	if j.Fed != nil && j.Fed.Return != nil {
-		command = "kagami reverse"
+// SettingsAdvice is a clause with the command line that replaces the settings of a target or a return.
+func SettingsAdvice(isReturn bool) string {
+	return "run: " + settingsCommand(isReturn) + " --target-config FILE"
+}
+
+func settingsCommand(isReturn bool) string {
+	if isReturn {
+		return "kagami reverse"
 	}
-	replaceSettings := "run: " + command + " --target-config FILE"
+	return "kagami target add"
+}
+
+func (j *judge) listeners() {
+	isReturn := j.Fed != nil && j.Fed.Return != nil
+	command := settingsCommand(isReturn)
+	replaceSettings := SettingsAdvice(isReturn)
 
 	if at := slices.IndexFunc(j.Listeners, Listener.isRefused); at >= 0 {
 		l := j.Listeners[at]
@@ -102,7 +112,10 @@ func (j *judge) listeners() {
 	}
 
 	if j.IsDown() {
-		j.addf(KindDown, "no broker of the target responds on a new connection")
+		j.add(Finding{
+			Kind: KindDown, Text: "no broker of the target responds on a new connection",
+			Fix: "Start its brokers. If its address has changed, put that into its settings, and " + replaceSettings,
+		})
 		return
 	}
 

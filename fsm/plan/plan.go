@@ -154,6 +154,8 @@ func Report(s *Survey) (verdict messages.Verdict, notes []string) {
 	limited := func(list []string, f Finding) []string {
 		counts[f.Kind]++
 		switch n := counts[f.Kind]; {
+		case n == 1 && f.Level == Refusal && f.Fix != "":
+			return append(list, f.String()+". "+f.Fix)
 		case n <= shownMax:
 			return append(list, f.String())
 		case n == shownMax+1:

@@ -364,6 +364,16 @@ func TestLongPlanHidesNoKindAndNoLoss(t *testing.T) {
 	require.False(t, s.Admits(s.Topics[0]))
 }
 
+func TestRefusalNamesTheCommandThatRepairsIt(t *testing.T) {
+	s := healthy(Add)
+	s.Address = "c:9092"
+	s.Cluster.DeniedTopics = []Denial{{"READ", names}, {"ALTER", names}}
+	verdict, _ := Report(s)
+	require.Len(t, verdict.Refusals, 2)
+	require.Contains(t, verdict.Refusals[0], "kagami acl grant guest User:NAME -b c:9092")
+	require.NotContains(t, verdict.Refusals[1], "kagami acl grant")
+}
+
 func TestOnlyWhatAHandoverNeedsStallsIt(t *testing.T) {
 	all := []string{"other", "t"}
 	for name, tc := range map[string]struct {

@@ -20,7 +20,7 @@ var (
 // ErrDenied means that the user lacks an ACL on the cluster.
 var ErrDenied error = kerr.ClusterAuthorizationFailed
 
-// ErrOutOfRange means that a log does not contain the offset of a sources.
+// ErrOutOfRange means that a log does not contain the requested offset.
 var ErrOutOfRange error = kerr.OffsetOutOfRange
 
 // ErrLogEndMoved means that a leader's log does not end at the expected offset.
