@@ -214,7 +214,7 @@ func (p reporter) describeEarlierGroups() []protection.Finding {
 	active := slices.DeleteFunc(slices.Clone(e.active), func(name string) bool {
 		return slices.Contains(p.cycles.skipped.active, name)
 	})
-	return slices.DeleteFunc([]protection.Finding{
+	return withNames([]protection.Finding{
 		{
 			Kind:   protection.KindTargetGroups,
 			Risk:   true,
@@ -231,5 +231,5 @@ func (p reporter) describeEarlierGroups() []protection.Finding {
 			Fix: "Run: " + protection.Connection{Bootstrap: p.Stored.Address}.Command("group delete", "", "GROUP") +
 				", with a --command-config for that cluster if it needs one.",
 		},
-	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
+	})
 }

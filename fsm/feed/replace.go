@@ -71,15 +71,12 @@ func (p *pass) replaceTopics() {
 // describeConflicts returns a risk for the topics whose names are taken on the target.
 func (p reporter) describeConflicts() []protection.Finding {
 	names := namesOf(p.topicsThat(func(t topic) bool { return t.state == TopicBlocked }))
-	if len(names) == 0 {
-		return nil
-	}
-	return []protection.Finding{{
+	return withNames([]protection.Finding{{
 		Kind:   protection.KindTargetConflict,
 		Risk:   true,
 		Topics: names,
 		Text:   "the target has another topic of that name, so it gets neither this one nor any group offsets",
 		Fix: "To move such a topic's records to the quarantine and replace it, " +
 			"run kagami target add --replace TOPICS.",
-	}}
+	}})
 }

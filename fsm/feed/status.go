@@ -197,8 +197,13 @@ func (part *partition) addProgress(row *messages.TargetProgress) {
 	}
 }
 
+// withNames returns those of the findings that name a topic or a group.
+func withNames(findings []protection.Finding) []protection.Finding {
+	return slices.DeleteFunc(findings, func(f protection.Finding) bool { return len(f.Topics)+len(f.Groups) == 0 })
+}
+
 func (g *cycles) findings(target string) []protection.Finding {
-	return slices.DeleteFunc([]protection.Finding{
+	return withNames([]protection.Finding{
 		{
 			Kind:   protection.KindTargetGroups,
 			Risk:   true,
@@ -219,7 +224,7 @@ func (g *cycles) findings(target string) []protection.Finding {
 			Text: "there are offsets in an open transaction on the target, so consumers would not start there; " +
 				plan.PendingAdvice,
 		},
-	}, func(f protection.Finding) bool { return len(f.Groups) == 0 })
+	})
 }
 
 // problemTimes says since when each topic, or with "" the whole target, has had a problem in every decision.
@@ -287,25 +292,19 @@ func (p reporter) describeISRs() []protection.Finding {
 	short := namesOf(p.topicsThat(func(t topic) bool {
 		for tp := range t.partitions {
 			there, exists := p.View.Partitions[tp]
-			if !exists || !t.isFollowed() {
-				continue
-			}
-			if len(without(there.ISR, p.guestID)) < t.neededInSync(there, p.guestID) {
+			if exists && t.isFollowed() && len(without(there.ISR, p.guestID)) < t.neededInSync(there, p.guestID) {
 				return true
 			}
 		}
 		return false
 	}))
-	if len(short) == 0 {
-		return nil
-	}
-	return []protection.Finding{{
+	return withNames([]protection.Finding{{
 		Kind:   protection.KindTargetISR,
 		Risk:   true,
 		Topics: short,
 		Text: "there are fewer in-sync replicas on the target than min.insync.replicas, so a failover would wait for " +
 			"the target's brokers",
-	}}
+	}})
 }
 
 func (p reporter) describeGuest() (findings []protection.Finding) {

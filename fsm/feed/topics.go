@@ -346,14 +346,11 @@ func (p *pass) deleteTopics() {
 func (f *Feed) describeUndeletable() []protection.Finding {
 	isDenied := func(t topic) bool { return t.Quarantined && !f.deletionDeniedAt[t.there.ID].IsZero() }
 	names := namesOf(f.topicsThat(isDenied))
-	if len(names) == 0 {
-		return nil
-	}
-	return []protection.Finding{{
+	return withNames([]protection.Finding{{
 		Kind:   protection.KindDeleted,
 		Risk:   true,
 		Topics: names,
 		Text: "the copy is to be removed, but the guest's user may not delete it on the target; " +
 			"grant it DELETE on each topic there, or delete the topic there",
-	}}
+	}})
 }
