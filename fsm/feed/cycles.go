@@ -117,7 +117,7 @@ func (r *cycle) includes(t topic) bool {
 // stepCycle takes the next step of the current sync cycle, or begins one.
 func (p *pass) stepCycle() {
 	g := &p.cycles
-	if !p.live || len(namesOf(p.topicsThat(topic.isFollowed))) == 0 {
+	if !p.live || !slices.ContainsFunc(p.topics, topic.isFollowed) {
 		return
 	}
 	p.note("", g.err)
@@ -258,14 +258,12 @@ func (a *SurveyGroups) pendingAfter(earlier []string) (pending []string) {
 // ordinary sync cycle is also blocked while the target lacks a topic or has a promoted one, because any group may have
 // written its results to that topic.
 func (p cyclePass) covers() bool {
-	if p.cycle.final == nil && (p.promoted || p.count(TopicAwaited)+p.count(TopicBlocked) > 0) {
+	if p.cycle.final == nil && (p.promoted || p.hasTopic(TopicAwaited, TopicBlocked)) {
 		return false
 	}
-	for t := range p.topicsThat(p.cycle.includes) {
-		for tp := range t.partitions {
-			if log, read := p.logs.Of[tp]; !read || log.Err != nil || log.Frozen {
-				return false
-			}
+	for tp := range p.partitionsOf(p.cycle.includes) {
+		if log, read := p.logs.Of[tp]; !read || log.Err != nil || log.Frozen {
+			return false
 		}
 	}
 	return true
@@ -320,11 +318,9 @@ func (f *Feed) release(part *partition, log Log) {
 }
 
 func (p cyclePass) eachGoal(visit func(messages.TopicPartition, Log)) {
-	for t := range p.topicsThat(p.cycle.includes) {
-		for tp := range t.partitions {
-			if goal, included := p.cycle.goal.Of[tp]; included {
-				visit(tp, goal)
-			}
+	for tp := range p.partitionsOf(p.cycle.includes) {
+		if goal, included := p.cycle.goal.Of[tp]; included {
+			visit(tp, goal)
 		}
 	}
 }

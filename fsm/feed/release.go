@@ -93,11 +93,9 @@ func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
 		return ready, incomplete
 	}
 
-	for t := range p.topicsThat(func(t topic) bool { return t.state == TopicDraining }) {
-		for tp := range t.partitions {
-			if there, exists := p.View.Partitions[tp]; exists && p.logs.Of[tp].Final {
-				p.release(p.partition(there), p.logs.Of[tp])
-			}
+	for tp := range p.partitionsOf(func(t topic) bool { return t.state == TopicDraining }) {
+		if there, exists := p.View.Partitions[tp]; exists && p.logs.Of[tp].Final {
+			p.release(p.partition(there), p.logs.Of[tp])
 		}
 	}
 	return ready, incomplete
@@ -245,7 +243,7 @@ func (p *pass) end() {
 		p.note("", p.access.err)
 	case !p.Stored.Feeds():
 		p.store(change)
-	case p.count(TopicReleased) == 0, slices.ContainsFunc(p.topics, remains): // the source may create other topics
+	case !p.hasTopic(TopicReleased), slices.ContainsFunc(p.topics, remains): // the source may create other topics
 	case p.deleteOriginals():
 		change.Phase = messages.TargetFinished
 		p.store(change)

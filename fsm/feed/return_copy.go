@@ -69,14 +69,12 @@ func (c *pace) isQuick(copied int64, now time.Time) bool {
 // passLogStarts passes the local log start offsets on to the target. A return needs no sync cycle for this, because
 // the target gets no group offsets until the end.
 func (p *returnPass) passLogStarts() {
-	for t := range p.topicsThat(topic.isFollowed) {
-		for tp := range t.partitions {
-			part := p.partition(p.View.Partitions[tp])
-			log := p.logs.Of[tp]
-			if part.isIntact(log) && log.Start > part.logStart {
-				part.logStart = log.Start
-				p.cycles.raisedAt = p.Now
-			}
+	for tp := range p.partitionsOf(topic.isFollowed) {
+		part := p.partition(p.View.Partitions[tp])
+		log := p.logs.Of[tp]
+		if part.isIntact(log) && log.Start > part.logStart {
+			part.logStart = log.Start
+			p.cycles.raisedAt = p.Now
 		}
 	}
 }
@@ -96,9 +94,7 @@ func (p *returnPass) verifyAll() {
 	}
 
 	if len(v.queue) == 0 {
-		for t := range p.topicsThat(topic.isFollowed) {
-			v.queue = slices.AppendSeq(v.queue, t.partitions)
-		}
+		v.queue = slices.Collect(p.partitionsOf(topic.isFollowed))
 	}
 	for ; len(v.queue) > 0 && reading < readsMax; v.queue = v.queue[1:] {
 		tp := v.queue[0]

@@ -18,7 +18,7 @@ func (p *pass) hasGuestLeft() bool { return p.isReturn() && p.Stored.Return.Left
 
 // leaveReleased unregisters the guest once all topics are unlocked.
 func (p *returnPass) leaveReleased() {
-	if p.count(TopicReleasing) == 0 && p.stopGuest() && p.deleteOriginals() {
+	if !p.hasTopic(TopicReleasing) && p.stopGuest() && p.deleteOriginals() {
 		p.store(messages.ChangeTarget{Return: &messages.ReturnChange{Leave: true}, Notes: p.describeLeftovers()})
 	}
 }
@@ -89,14 +89,12 @@ func (p *returnPass) hasLeftAll() bool {
 
 func (p *returnPass) inspect() {
 	a := &Inspect{}
-	for t := range p.topicsThat(topic.isOurs) {
-		for tp := range t.partitions {
-			if stored := p.Stored.Partitions[tp]; stored.Touched() {
-				a.Partitions = append(a.Partitions, &Inspection{
-					Stored: stored,
-					Leader: p.View.Partitions[tp].LeaderReplica(),
-				})
-			}
+	for tp := range p.partitionsOf(topic.isOurs) {
+		if stored := p.Stored.Partitions[tp]; stored.Touched() {
+			a.Partitions = append(a.Partitions, &Inspection{
+				Stored: stored,
+				Leader: p.View.Partitions[tp].LeaderReplica(),
+			})
 		}
 	}
 

@@ -254,7 +254,7 @@ func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 	}
 	p.problemsSince.dropBrief(p.problems, p.Now)
 	topics := slices.Sorted(maps.Keys(p.problems))
-	mayPass := p.Now.Sub(p.stalledAt) < problemAfter && p.count(TopicBlocked) == 0
+	mayPass := p.Now.Sub(p.stalledAt) < problemAfter && !p.hasTopic(TopicBlocked)
 	if len(topics) == 0 || mayPass {
 		return "", nil
 	}
@@ -281,7 +281,7 @@ func (p reporter) describeProblems() (problem string, _ []protection.Finding) {
 		f.Topics = topics
 	}
 	// Any group may have written to the missing topics.
-	if len(f.Topics) > 0 && p.count(TopicAwaited)+p.count(TopicBlocked) > 0 {
+	if len(f.Topics) > 0 && p.hasTopic(TopicAwaited, TopicBlocked) {
 		f.Text += "; until then, the target gets no group offsets for any topic"
 		f.For = namesOf(p.topicsThat(topic.isFollowed))
 	}

@@ -75,6 +75,19 @@ func (f *Feed) topicsThat(match func(topic) bool) iter.Seq[topic] {
 	}
 }
 
+// partitionsOf yields the partitions of the matching topics in order.
+func (f *Feed) partitionsOf(match func(topic) bool) iter.Seq[messages.TopicPartition] {
+	return func(yield func(messages.TopicPartition) bool) {
+		for t := range f.topicsThat(match) {
+			for tp := range t.partitions {
+				if !yield(tp) {
+					return
+				}
+			}
+		}
+	}
+}
+
 func namesOf(topics iter.Seq[topic]) (names []string) {
 	for t := range topics {
 		names = append(names, t.Name)
@@ -82,11 +95,9 @@ func namesOf(topics iter.Seq[topic]) (names []string) {
 	return names
 }
 
-func (f *Feed) count(state TopicState) (n int) {
-	for range f.topicsThat(func(t topic) bool { return t.state == state }) {
-		n++
-	}
-	return n
+// hasTopic reports whether some topic is in one of the states.
+func (f *Feed) hasTopic(states ...TopicState) bool {
+	return slices.ContainsFunc(f.topics, func(t topic) bool { return slices.Contains(states, t.state) })
 }
 
 // sortTopics finds the state of each topic.

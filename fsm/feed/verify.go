@@ -53,9 +53,7 @@ func (p *pass) verify() {
 
 	if len(v.queue) == 0 && p.Now.Sub(v.queuedAt) >= verifyPeriod {
 		v.queuedAt = p.Now
-		for t := range p.topicsThat(topic.isFollowed) {
-			v.queue = slices.AppendSeq(v.queue, t.partitions)
-		}
+		v.queue = slices.Collect(p.partitionsOf(topic.isFollowed))
 	}
 
 	for started := false; len(v.queue) > 0 && !started; v.queue = v.queue[1:] {
