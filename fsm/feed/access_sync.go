@@ -1,6 +1,7 @@
 package feed
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -145,9 +146,7 @@ func (s *accessSync) noteChange(a *ChangeAccess) {
 
 func (s *accessSync) end(err error, findings []protection.Finding) {
 	s.views = nil
-	if s.failingSince.IsZero() {
-		s.failingSince = s.beganAt
-	}
+	s.failingSince = cmp.Or(s.failingSince, s.beganAt)
 
 	// A request fails whenever a broker or controller goes away, so the sync is repeated for a while before that
 	// counts.

@@ -24,6 +24,8 @@ type Outcome struct {
 // Result implements [Action].
 func (o *Outcome) Result() *Outcome { return o }
 
+func (o *Outcome) succeeded() bool { return o.Err == nil && len(o.ByTopic) == 0 }
+
 func (o *Outcome) succeededFor(topic string) bool { return o.Err == nil && o.ByTopic[topic] == nil }
 
 // Fail records the first error of a topic. err may be nil.

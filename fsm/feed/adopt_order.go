@@ -154,7 +154,7 @@ func (c *catchUp) isUnusable(t topic, logs *Logs) bool {
 	if c.incompleteAt.IsZero() { // this cluster has been the standby, and its source may be gone
 		return false
 	}
-	if _, lacksPoint := slices.BinarySearch(c.syncs.WithoutPoint, t.Name); lacksPoint {
+	if contains(c.syncs.WithoutPoint, t.Name) {
 		return c.syncs.OffsetsAt.Before(c.incompleteAt.Add(pointPatience))
 	}
 	return c.syncs.OffsetsAt.Before(c.incompleteAt)

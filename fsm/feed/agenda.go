@@ -99,7 +99,7 @@ func (f *Feed) Done(a Action, now time.Time) (urgent bool) {
 	}
 
 	delay := repeatDelay
-	if o.Err != nil || len(o.ByTopic) > 0 {
+	if !o.succeeded() {
 		delay = retryDelay
 	}
 	f.lanes[o.lane] = laneState{notBefore: now.Add(delay), last: Outcome{Err: o.Err, ByTopic: o.ByTopic}}

@@ -110,8 +110,7 @@ func (f *Feed) topic(name string) topic {
 
 // includes reports whether the sync cycle may change something about a topic now.
 func (r *cycle) includes(t topic) bool {
-	_, isFinal := slices.BinarySearch(r.final, t.Name)
-	return t.isFollowed() && (r.final == nil || isFinal)
+	return t.isFollowed() && (r.final == nil || contains(r.final, t.Name))
 }
 
 // stepCycle takes the next step of the current sync cycle, or begins one.
@@ -380,21 +379,21 @@ func (p cyclePass) planCommits() {
 
 // wantedOffsets returns the offsets that a group must have on the target, and whether its offsets on the target differ
 // from them. In the topics that a consumer group consumes, the offsets that exist only on the target are deleted.
-func (p cyclePass) wantedOffsets(local targets.Group) (wanted targets.Group, differs bool) {
+func (p cyclePass) wantedOffsets(local targets.Group) (_ targets.Group, differs bool) {
 	there := map[messages.TopicPartition]targets.GroupOffset{}
 	consumed := map[string]bool{}
 	for _, o := range p.cycles.onTarget[local.Name].Offsets {
 		there[o.TopicPartition] = o
 	}
 
-	wanted = targets.Group{Name: local.Name, Share: local.Share}
+	var offsets []targets.GroupOffset
 	for _, o := range local.Offsets {
 		theirs, known := there[o.TopicPartition]
 		delete(there, o.TopicPartition)
 		if goal, included := p.cycle.goal.Of[o.TopicPartition]; included && p.cycle.includes(p.topic(o.Topic)) {
 			o.Offset = min(o.Offset, goal.Limit)
 			consumed[o.Topic] = true
-			wanted.Offsets = append(wanted.Offsets, o)
+			offsets = append(offsets, o)
 			isSame := known && theirs.Offset == o.Offset && theirs.Metadata == o.Metadata
 			differs = differs || !isSame
 		}
@@ -402,12 +401,11 @@ func (p cyclePass) wantedOffsets(local targets.Group) (wanted targets.Group, dif
 
 	for tp, o := range there {
 		if consumed[tp.Topic] && o.Offset >= 0 && !local.Share {
-			wanted.Offsets = append(wanted.Offsets, targets.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
+			offsets = append(offsets, targets.GroupOffset{TopicPartition: tp, Offset: messages.NoOffset})
 			differs = true
 		}
 	}
-	slices.SortFunc(wanted.Offsets, func(a, b targets.GroupOffset) int { return a.Compare(b.TopicPartition) })
-	return wanted, differs
+	return withOffsets(local, offsets), differs
 }
 
 func (p cyclePass) commitGroups() {

@@ -54,15 +54,14 @@ func (p *pass) rejoinTopics() {
 	}
 	// This cluster has caught up, and the target has no usable copy that the adoption would have to preserve.
 	change := messages.ChangeTarget{CaughtUp: true, Topics: p.storedTopics(nil, "")}
-	rejoins := map[string]bool{}
 	for _, t := range ready {
-		rejoins[t.Name] = true
 		change.Adopted = append(change.Adopted, p.readopted(t))
 		p.forgetTopic(t)
 	}
 
+	rejoining := namesOf(slices.Values(ready))
 	for i, t := range change.Topics {
-		if rejoins[t.Name] {
+		if contains(rejoining, t.Name) {
 			change.Topics[i] = messages.TargetTopic{Name: t.Name, CreatedAt: t.CreatedAt, TargetID: t.TargetID}
 		}
 	}

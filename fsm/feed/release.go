@@ -1,8 +1,8 @@
 package feed
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -29,7 +29,8 @@ const (
 func (p *pass) beginRelease() {
 	ready, incomplete := p.findComplete()
 	g := &p.cycles
-	if r := g.current; r != nil && slices.ContainsFunc(r.final, func(name string) bool { return !ready[name] }) {
+	isUnready := func(name string) bool { return !contains(ready, name) }
+	if r := g.current; r != nil && slices.ContainsFunc(r.final, isUnready) {
 		g.current = nil
 	}
 
@@ -38,13 +39,10 @@ func (p *pass) beginRelease() {
 		return
 	}
 
-	if p.readyAt.IsZero() {
-		p.readyAt = p.Now
-	}
+	p.readyAt = cmp.Or(p.readyAt, p.Now)
 	p.waiting = true
 
 	waited := p.Now.Sub(p.readyAt)
-	names := slices.Sorted(maps.Keys(ready))
 	// The wait for ACLs and quotas is limited, because they must not block a failover. The status reports those that
 	// cannot be copied.
 	copiesAccess := !p.access.syncedSince(p.readyAt)
@@ -52,9 +50,9 @@ func (p *pass) beginRelease() {
 
 	switch r := g.current; {
 	case awaitsRest:
-	case waited < logStartPatience && !p.hostsHaveLogStarts(names):
-	case r == nil || !slices.Equal(r.final, names):
-		g.current = &cycle{final: names}
+	case waited < logStartPatience && !p.hostsHaveLogStarts(ready):
+	case r == nil || !slices.Equal(r.final, ready):
+		g.current = &cycle{final: ready}
 	case r.step != cycleComplete: // the last offsets are being copied
 	case r.err != nil && waited < 2*releasePatience: // the next decision copies them again
 		g.current = nil
@@ -65,22 +63,21 @@ func (p *pass) beginRelease() {
 		}
 		p.store(messages.ChangeTarget{
 			Notes:         notes,
-			Topics:        p.storedTopics(names, messages.TargetReleasing),
+			Topics:        p.storedTopics(ready, messages.TargetReleasing),
 			SkippedGroups: slices.Concat(r.skipped.active, r.skipped.denied, r.skipped.failed),
 		})
 	}
 }
 
-// findComplete returns the stopped topics that could accept writes on the target without losing a record, and whether
-// other stopped topics are still incomplete. Once no topic with results is incomplete, or after releasePatience, it
-// also allows the rest of the stopped progress topics to be served.
-func (p *pass) findComplete() (ready map[string]bool, incomplete bool) {
-	ready = map[string]bool{}
+// findComplete returns the sorted stopped topics that could accept writes on the target without losing a record, and
+// whether other stopped topics are still incomplete. Once no topic with results is incomplete, or after
+// releasePatience, it also allows the rest of the stopped progress topics to be served.
+func (p *pass) findComplete() (ready []string, incomplete bool) {
 	resultsMissing := false
 	for t := range p.topicsThat(func(t topic) bool { return t.Moves }) {
 		switch {
 		case t.state == TopicDraining && p.isComplete(t):
-			ready[t.Name] = true
+			ready = append(ready, t.Name)
 		case t.state == TopicDraining, t.state == TopicAwaited, t.state == TopicBlocked, t.state == TopicTaken:
 			incomplete = true
 			p.waiting = true

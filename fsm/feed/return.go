@@ -135,7 +135,7 @@ func (p *returnPass) checkReturn() {
 			p.note(name, fmt.Errorf("the target rejects the configs that the topic has on Kagami: %w", err))
 		}
 		interval := checkInterval
-		if p.Stored.Return.SwitchesOver || !last.hasPassed() {
+		if p.Stored.Return.SwitchesOver || !last.succeeded() {
 			interval = switchCheckInterval
 		}
 		if p.Now.Sub(r.checkedAt) < interval {
@@ -156,12 +156,10 @@ func (p *returnPass) checkReturn() {
 	}
 }
 
-func (a *CheckReturn) hasPassed() bool { return a.Err == nil && len(a.ByTopic) == 0 }
-
 // isVerified returns [ReturnStatus].Verified.
 func (p *returnPass) isVerified() bool {
 	last := p.lastCheck()
-	hasPassed := last != nil && last.hasPassed()
+	hasPassed := last != nil && last.succeeded()
 	isReady := func(_ messages.TopicPartition, c Copy) bool { return c.IsSafe && c.IsClose }
 	hasRaisedEpochs := p.hasCaughtUpOnce() && !p.epochs.awaited
 	losesRecords := slices.ContainsFunc(p.topics, func(t topic) bool { return t.checkOnlyCopy() != nil })

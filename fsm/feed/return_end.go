@@ -191,6 +191,6 @@ func (p *returnPass) restoreConfigs() {
 
 	r := &p.returning
 	if p.isFree(laneUnlock) {
-		p.start(laneUnlock, a, func(time.Time) { r.restored = a.Err == nil && len(a.ByTopic) == 0 })
+		p.start(laneUnlock, a, func(time.Time) { r.restored = a.succeeded() })
 	}
 }

@@ -63,9 +63,7 @@ type reporter struct{ *pass }
 // describe returns the status of a standing target.
 func (p reporter) describe() Status {
 	s := Status{Topics: map[string]TopicStatus{}, CycleAt: p.cycles.completeAt}
-	if p.beganAt.IsZero() {
-		p.beganAt = p.Now
-	}
+	p.beganAt = cmp.Or(p.beganAt, p.Now)
 
 	hasSeenGroups := !s.CycleAt.IsZero() && (p.earlier.checked || !p.adoption.truncates)
 	s.Checked = !p.access.syncedAt.IsZero() && (hasSeenGroups || p.Now.Sub(p.beganAt) > StalledAfter+problemAfter)
@@ -237,9 +235,7 @@ func (since problemTimes) dropBrief(problems map[string]error, now time.Time) {
 	isBrief := func(topic string, _ error) bool { return now.Sub(since[topic]) < problemAfter }
 	someLast := false
 	for topic, err := range problems {
-		if since[topic].IsZero() {
-			since[topic] = now
-		}
+		since[topic] = cmp.Or(since[topic], now)
 		someLast = someLast || !isBrief(topic, err)
 	}
 	if someLast {

@@ -238,7 +238,7 @@ func (p *pass) isQuarantined(t topic) bool { return t.Quarantined && t.Mirrored 
 func (p *pass) storedTopics(names []string, stage messages.TargetStage) []messages.TargetTopic {
 	stored := []messages.TargetTopic{}
 	for t := range p.topicsThat(func(t topic) bool { return t.stored.Name != "" }) {
-		if _, selected := slices.BinarySearch(names, t.Name); selected {
+		if contains(names, t.Name) {
 			t.stored.Stage = stage
 		}
 		stored = append(stored, t.stored)
