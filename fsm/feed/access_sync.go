@@ -55,6 +55,7 @@ func Leftovers(t *metadata.Target) []messages.TargetCopy {
 	return copies
 }
 
+// syncAccess continues the current sync, or begins one if that is due.
 func (p *pass) syncAccess() {
 	if !p.isIdle(laneAccess) {
 		return
@@ -66,37 +67,35 @@ func (p *pass) syncAccess() {
 	isGuarded := func(t topic) bool { return t.isFollowed() || t.state == TopicTaken } // its records remain readable
 	hasMoved := func(t topic) bool { return t.stored.Stage != messages.TargetFed }
 
-	p.access.step(&p.agenda, p.topics, Access{
+	a := Access{
 		Target: p.Stored.Target,
 		Copies: p.Stored.Copies,
 		Adds:   isFeeding && !mayBeOutdated,
 		Fed:    namesOf(p.topicsThat(isGuarded)),
 		Moved:  namesOf(p.topicsThat(hasMoved)),
-	})
-}
+	}
 
-// step continues the current sync, or begins one if that is due. It fills in a.AccessViews and a.Deleted.
-func (s *accessSync) step(work *agenda, topics []topic, a Access) {
+	s := &p.access
 	if s.views != nil {
 		maps.DeleteFunc(s.deleted, func(acl messages.ACL, _ bool) bool {
 			return a.Copies[messages.TargetCopy{ACL: acl}] == ""
 		})
 		a.Deleted = s.deleted
 		a.AccessViews = *s.views
-		s.carryOut(work, a.Plan())
+		s.carryOut(&p.agenda, a.Plan())
 		return
 	}
 
 	scope := fmt.Sprint(len(a.Fed), len(a.Moved), a.Adds, a.Phase, a.Dedicated)
-	if work.at.Before(s.nextAt) && scope == s.scope {
+	if p.Now.Before(s.nextAt) && scope == s.scope {
 		return
 	}
-	s.beganAt = work.at
-	s.nextAt = work.at.Add(accessInterval)
+	s.beganAt = p.Now
+	s.nextAt = p.Now.Add(accessInterval)
 	s.scope = scope
 
-	read := &ReadAccess{Topics: namesOf(slices.Values(topics))}
-	work.start(laneAccess, read, func(time.Time) {
+	read := &ReadAccess{Topics: namesOf(slices.Values(p.topics))}
+	p.start(laneAccess, read, func(time.Time) {
 		s.views = &read.AccessViews
 		if read.Err != nil {
 			s.end(read.Err, nil)

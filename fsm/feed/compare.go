@@ -38,10 +38,6 @@ type Comparison struct {
 	keptSince int64
 }
 
-func (p *pass) comparison(t topic, stored messages.TargetPartition, log Log) Comparison {
-	return newComparison(t.Configs, stored, log, p.Now)
-}
-
 func newComparison(configs map[string]string, stored messages.TargetPartition, log Log, now time.Time) Comparison {
 	c := Comparison{Stored: stored, Log: log, keptSince: math.MaxInt64}
 	c.compacted = slices.Contains(messages.ParseList(configs[config.CleanupPolicy]), "compact")

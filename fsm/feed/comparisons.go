@@ -23,7 +23,7 @@ func (s step) askToCompare(log Log, hosts []int32) (PartitionState, error) {
 
 	if s.isIdle(laneCompare) {
 		c := &HostComparison{
-			Comparison: s.comparison(s.topic, s.stored(), log),
+			Comparison: newComparison(s.topic.Configs, s.stored(), log, s.Now),
 			part:       s.part,
 			epoch:      s.there.LeaderEpoch,
 		}
@@ -39,7 +39,8 @@ func (s step) askToCompare(log Log, hosts []int32) (PartitionState, error) {
 // truncated. Nothing is served meanwhile.
 func (s step) askToCheckPrefix(log Log) (PartitionState, error) {
 	if s.isIdle(lanePrefixes) {
-		c := &PrefixCheck{Comparison: s.comparison(s.topic, s.stored(), log), Prefix: s.part.prefix, part: s.part}
+		comparison := newComparison(s.topic.Configs, s.stored(), log, s.Now)
+		c := &PrefixCheck{Comparison: comparison, Prefix: s.part.prefix, part: s.part}
 		s.prefixes.Partitions = append(s.prefixes.Partitions, c)
 	}
 	return PartitionComparing, s.part.compareErr

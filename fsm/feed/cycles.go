@@ -130,11 +130,9 @@ func (p *pass) stepCycle() {
 		p.lowerTruncated()
 	}
 
-	r := g.current
-	if r == nil {
-		return
+	if g.current != nil {
+		cyclePass{pass: p, cycle: g.current}.advance()
 	}
-	cyclePass{pass: p, cycle: r}.advance()
 }
 
 // cyclePass is the work on one sync cycle in a decision.

@@ -90,7 +90,7 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 	}
 
 	a := &Verify{
-		Comparison: p.comparison(p.topic(tp.Topic), stored, log),
+		Comparison: newComparison(p.topic(tp.Topic).Configs, stored, log, p.Now),
 		Host:       there.ReplicaOn(host),
 		From:       r.next,
 		End:        end,
@@ -107,12 +107,11 @@ func (p *pass) verifyPartition(tp messages.TopicPartition, l lane) bool {
 		case !part.leads(there):
 		case a.Difference != nil:
 			part.difference = fmt.Errorf("partition %d on broker %d: %w", tp.Partition, host, a.Difference)
-		case a.Next > a.From && a.Patient:
-			r.next = a.Next
-			r.turns++
-			part.difference = nil
 		case a.Next > a.From:
 			r.next = end
+			if a.Patient {
+				r.next = a.Next
+			}
 			r.turns++
 			part.difference = nil
 		case part.difference == nil: // the host may not have heard of the high watermark yet
