@@ -303,8 +303,9 @@ func (p *partitionActor) performOutput(c actor.Context, o fsm.Output) {
 		if w.Principal == "" {
 			w.Principal = p.manager.principal
 		}
-		c.Send(p.manager.batcher, writeRequest{
-			write:       w,
+		c.Send(p.manager.batcher, stateRequest{
+			mirror:      w.Mirror,
+			write:       &w,
 			incarnation: p.incarnation,
 			to:          c.Self(),
 			abandoned:   p.abandoned,
@@ -377,7 +378,7 @@ func (p *partitionActor) logOutput(o fsm.Output) {
 func (p *partitionActor) requestStoredState(c actor.Context, r fsm.ReadState) {
 	p.readNumber = r.Number
 	read := coordinator.Read{Partition: p.worker.tp, Created: p.worker.key.CreatedAt, Epoch: r.Epoch, Number: r.Number}
-	c.Send(p.manager.batcher, readRequest{
+	c.Send(p.manager.batcher, stateRequest{
 		mirror:      p.worker.mirror,
 		read:        read,
 		incarnation: p.incarnation,

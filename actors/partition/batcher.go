@@ -43,14 +43,10 @@ const (
 
 // Messages to the batcher.
 type (
-	writeRequest struct {
-		write       fsm.Write
-		incarnation int64
-		to          *actor.PID
-		abandoned   *atomic.Bool
-	}
-	readRequest struct {
+	// stateRequest asks for a write or a read of one partition's state.
+	stateRequest struct {
 		mirror      string
+		write       *fsm.Write // nil for a read
 		read        coordinator.Read
 		incarnation int64
 		to          *actor.PID
@@ -62,17 +58,11 @@ type (
 		bump  messages.EpochBump
 		reply chan<- error
 	}
-	writesDone struct {
-		mirror   string
-		sent     []writeRequest
-		outcomes []fsm.Input
-		err      error
-	}
-	readsDone struct {
-		mirror  string
-		sent    []readRequest
-		results map[messages.TopicPartition]coordinator.ReadResult
-		err     error
+	statesDone struct {
+		key       queueKey
+		sent      []stateRequest
+		responses []any // for each request, the message to its partition, or nil if it must be retried
+		err       error
 	}
 	bumpsDone struct {
 		sent []bumpRequest
@@ -81,10 +71,7 @@ type (
 	}
 	// flushBumps has the number of bumps that were queued when it was scheduled, and how often they had waited.
 	flushBumps struct{ queued, lingers int }
-	retryBatch struct {
-		mirror string
-		write  bool
-	}
+	retryBatch struct{ key queueKey }
 )
 
 // batcher combines the state reads, state writes and epoch bumps of all partitions on a node. For
@@ -101,16 +88,21 @@ type batcher struct {
 
 	ctx     context.Context //nolint:containedctx // canceled when the actor stops
 	cancel  context.CancelFunc
-	mirrors map[string]*mirrorQueue
+	queues  map[queueKey]*stateQueue
 	bumps   []bumpRequest
 	bumping bool
 }
 
-type mirrorQueue struct {
-	writes                []writeRequest
-	reads                 []readRequest
-	writing, reading      bool // set while a write or read request is in flight or waiting to be retried
-	writeDelay, readDelay time.Duration
+// queueKey selects either the writes or the reads of a mirror.
+type queueKey struct {
+	mirror string
+	write  bool
+}
+
+type stateQueue struct {
+	requests []stateRequest
+	busy     bool // set while a request to the coordinator is in flight or waiting to be retried
+	delay    time.Duration
 }
 
 // Receive implements [actor.Actor].
@@ -118,14 +110,11 @@ func (bt *batcher) Receive(c actor.Context) {
 	switch m := c.Message().(type) {
 	case *actor.Stopping, *actor.Restarting:
 		bt.cancel()
-	case writeRequest:
-		q := bt.queueFor(m.write.Mirror)
-		q.writes = append(q.writes, m)
-		bt.sendQueuedWrites(c, m.write.Mirror)
-	case readRequest:
-		q := bt.queueFor(m.mirror)
-		q.reads = append(q.reads, m)
-		bt.sendQueuedReads(c, m.mirror)
+	case stateRequest:
+		key := queueKey{mirror: m.mirror, write: m.write != nil}
+		q := bt.queueFor(key)
+		q.requests = append(q.requests, m)
+		bt.sendQueuedStates(c, key)
 	case bumpRequest:
 		bt.bumps = append(bt.bumps, m)
 		bt.scheduleBumps(c, 0)
@@ -135,10 +124,8 @@ func (bt *batcher) Receive(c actor.Context) {
 			bt.scheduleBumps(c, m.lingers)
 		}
 		bt.sendQueuedBumps(c)
-	case writesDone:
-		bt.onWritesDone(c, m)
-	case readsDone:
-		bt.onReadsDone(c, m)
+	case statesDone:
+		bt.onStatesDone(c, m)
 	case bumpsDone:
 		bt.bumping = false
 		for i, b := range m.sent {
@@ -150,59 +137,93 @@ func (bt *batcher) Receive(c actor.Context) {
 		}
 		bt.scheduleBumps(c, 0)
 	case retryBatch:
-		if m.write {
-			bt.queueFor(m.mirror).writing = false
-			bt.sendQueuedWrites(c, m.mirror)
-		} else {
-			bt.queueFor(m.mirror).reading = false
-			bt.sendQueuedReads(c, m.mirror)
-		}
+		bt.queueFor(m.key).busy = false
+		bt.sendQueuedStates(c, m.key)
 	}
 }
 
-func (bt *batcher) queueFor(mirror string) *mirrorQueue {
-	q := bt.mirrors[mirror]
+func (bt *batcher) queueFor(key queueKey) *stateQueue {
+	q := bt.queues[key]
 	if q == nil {
-		q = &mirrorQueue{}
-		bt.mirrors[mirror] = q
+		q = &stateQueue{}
+		bt.queues[key] = q
 	}
 	return q
 }
 
-func (bt *batcher) sendQueuedWrites(c actor.Context, mirror string) {
-	q := bt.queueFor(mirror)
-	if q.writing {
+func (bt *batcher) sendQueuedStates(c actor.Context, key queueKey) {
+	q := bt.queueFor(key)
+	if q.busy {
 		return
 	}
 
-	var sent []writeRequest
+	var sent []stateRequest
 	n := 0
-	for ; n < len(q.writes) && len(sent) < batchPartitionsMax; n++ {
-		if !q.writes[n].abandoned.Load() {
-			sent = append(sent, q.writes[n])
+	for ; n < len(q.requests) && len(sent) < batchPartitionsMax; n++ {
+		if !q.requests[n].abandoned.Load() {
+			sent = append(sent, q.requests[n])
 		}
 	}
 
-	q.writes = dequeue(q.writes, n)
+	q.requests = dequeue(q.requests, n)
 	if len(sent) == 0 {
-		bt.dropIfEmpty(mirror)
+		delete(bt.queues, key)
 		return
 	}
 
-	q.writing = true
+	q.busy = true
+	send := bt.readStates
+	if key.write {
+		send = bt.writeStates
+	}
 	root := c.ActorSystem().Root
 	self := c.Self()
 	ctx := bt.ctx
 	bt.workers.Go(func() {
 		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
 		defer cancel()
-		writes := make([]fsm.Write, len(sent))
-		for i, s := range sent {
-			writes[i] = s.write
-		}
-		outcomes, err := coordinator.WriteStates(ctx, bt.states, mirror, writes)
-		root.Send(self, writesDone{mirror: mirror, sent: sent, outcomes: outcomes, err: err})
+		responses, err := send(ctx, key.mirror, sent)
+		root.Send(self, statesDone{key: key, sent: sent, responses: responses, err: err})
 	})
+}
+
+// writeStates returns a response for each write that the coordinator has accepted or permanently rejected.
+func (bt *batcher) writeStates(ctx context.Context, mirror string, sent []stateRequest) ([]any, error) {
+	writes := make([]fsm.Write, len(sent))
+	for i, s := range sent {
+		writes[i] = *s.write
+	}
+	outcomes, err := coordinator.WriteStates(ctx, bt.states, mirror, writes)
+
+	responses := make([]any, len(sent))
+	for i, s := range sent {
+		if outcomes[i] != nil {
+			responses[i] = ownInput{incarnation: s.incarnation, in: outcomes[i]}
+		}
+	}
+	return responses, err
+}
+
+// readStates returns a response for each read that has succeeded.
+func (bt *batcher) readStates(ctx context.Context, mirror string, sent []stateRequest) ([]any, error) {
+	reads := make([]coordinator.Read, len(sent))
+	for i, s := range sent {
+		reads[i] = s.read
+	}
+	results, err := coordinator.ReadStates(ctx, bt.states, mirror, reads)
+
+	responses := make([]any, len(sent))
+	for i, s := range sent {
+		if r, ok := results[s.read.Partition]; ok {
+			responses[i] = stateRead{
+				incarnation: s.incarnation,
+				number:      s.read.Number,
+				state:       r.State,
+				ticket:      r.Ticket,
+			}
+		}
+	}
+	return responses, err
 }
 
 // dequeue removes the first n requests without copying the others. An empty queue holds no memory.
@@ -213,41 +234,34 @@ func dequeue[T any](queue []T, n int) []T {
 	return queue[n:]
 }
 
-func (bt *batcher) dropIfEmpty(mirror string) {
-	q := bt.mirrors[mirror]
-	if q == nil || q.writing || q.reading {
-		return
-	}
-	if len(q.writes) == 0 && len(q.reads) == 0 {
-		delete(bt.mirrors, mirror)
-	}
-}
-
-// onWritesDone tells the partitions which state writes the coordinator accepted or permanently
-// rejected, and schedules a retry for the remaining writes.
-func (bt *batcher) onWritesDone(c actor.Context, m writesDone) {
-	q := bt.queueFor(m.mirror)
-	var retries []writeRequest
+// onStatesDone passes the responses to the partitions, and schedules a retry for the requests without one.
+func (bt *batcher) onStatesDone(c actor.Context, m statesDone) {
+	q := bt.queueFor(m.key)
+	var retries []stateRequest
 	for i, s := range m.sent {
-		in := m.outcomes[i]
-		if in == nil {
+		if m.responses[i] == nil {
 			retries = append(retries, s)
 			continue
 		}
-		outputFaultPoint(fsm.PersistWrite{Write: s.write}, "after")
-		c.ActorSystem().Root.Send(s.to, ownInput{incarnation: s.incarnation, in: in})
+		if s.write != nil {
+			outputFaultPoint(fsm.PersistWrite{Write: *s.write}, "after")
+		}
+		c.ActorSystem().Root.Send(s.to, m.responses[i])
 	}
 
 	if len(retries) == 0 {
-		q.writing = false
-		q.writeDelay = 0
-		bt.sendQueuedWrites(c, m.mirror)
+		q.busy = false
+		q.delay = 0
+		bt.sendQueuedStates(c, m.key)
 		return
 	}
 
-	q.writes = append(retries, q.writes...)
-	q.writeDelay = nextBackoff(q.writeDelay, m.err)
-	bt.scheduleRetry(c, retryBatch{mirror: m.mirror, write: true}, q.writeDelay, len(retries), m.err)
+	q.requests = append(retries, q.requests...)
+	q.delay = nextBackoff(q.delay, m.err)
+	bt.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.key.mirror),
+		zap.Bool("write", m.key.write),
+		zap.Int("partitions", len(retries)), zap.Duration("backoff", q.delay), zap.Error(m.err))
+	actors.SendAfter(c, bt.clock, q.delay, retryBatch{key: m.key})
 }
 
 // nextBackoff doubles the delay up to a limit. The limit is lower while the mirror coordinator is
@@ -259,78 +273,6 @@ func nextBackoff(delay time.Duration, cause error) time.Duration {
 		limit = backoffMaxWhileMoving
 	}
 	return min(max(2*delay, backoffMin), limit)
-}
-
-func (bt *batcher) scheduleRetry(c actor.Context, m retryBatch, delay time.Duration, n int, cause error) {
-	bt.log.Warn("request to the mirror coordinator failed, retrying", zap.String(messages.FieldMirror, m.mirror),
-		zap.Bool("write", m.write),
-		zap.Int("partitions", n), zap.Duration("backoff", delay), zap.Error(cause))
-	actors.SendAfter(c, bt.clock, delay, m)
-}
-
-func (bt *batcher) sendQueuedReads(c actor.Context, mirror string) {
-	q := bt.queueFor(mirror)
-	if q.reading {
-		return
-	}
-
-	var sent []readRequest
-	n := 0
-	for ; n < len(q.reads) && len(sent) < batchPartitionsMax; n++ {
-		if !q.reads[n].abandoned.Load() {
-			sent = append(sent, q.reads[n])
-		}
-	}
-
-	q.reads = dequeue(q.reads, n)
-	if len(sent) == 0 {
-		bt.dropIfEmpty(mirror)
-		return
-	}
-
-	q.reading = true
-	root := c.ActorSystem().Root
-	self := c.Self()
-	ctx := bt.ctx
-	bt.workers.Go(func() {
-		ctx, cancel := context.WithTimeoutCause(ctx, stateRequestTimeout, messages.ErrTimedOut)
-		defer cancel()
-		reads := make([]coordinator.Read, len(sent))
-		for i, s := range sent {
-			reads[i] = s.read
-		}
-		results, err := coordinator.ReadStates(ctx, bt.states, mirror, reads)
-		root.Send(self, readsDone{mirror: mirror, sent: sent, results: results, err: err})
-	})
-}
-
-func (bt *batcher) onReadsDone(c actor.Context, m readsDone) {
-	q := bt.queueFor(m.mirror)
-	var retries []readRequest
-	for _, s := range m.sent {
-		response, ok := m.results[s.read.Partition]
-		if !ok {
-			retries = append(retries, s)
-			continue
-		}
-		c.ActorSystem().Root.Send(s.to, stateRead{
-			incarnation: s.incarnation,
-			number:      s.read.Number,
-			state:       response.State,
-			ticket:      response.Ticket,
-		})
-	}
-
-	if len(retries) == 0 {
-		q.reading = false
-		q.readDelay = 0
-		bt.sendQueuedReads(c, m.mirror)
-		return
-	}
-
-	q.reads = append(retries, q.reads...)
-	q.readDelay = nextBackoff(q.readDelay, m.err)
-	bt.scheduleRetry(c, retryBatch{mirror: m.mirror}, q.readDelay, len(retries), m.err)
 }
 
 var errIncompleteBumpResponse = errors.New("the controller's response is missing partitions")

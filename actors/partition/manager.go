@@ -155,7 +155,7 @@ func NewManager(ctx context.Context, config Config) *Manager {
 			clock:   config.Clock,
 			log:     config.Log.Named("state-batcher"),
 			workers: &ps.workers,
-			mirrors: map[string]*mirrorQueue{},
+			queues:  map[queueKey]*stateQueue{},
 		}
 		k.ctx, k.cancel = context.WithCancel(ctx)
 		return k
