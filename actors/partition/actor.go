@@ -2,6 +2,8 @@ package partition
 
 import (
 	"context"
+	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -534,13 +536,7 @@ func (p *partitionActor) cancelJobs() {
 	if p.running != nil && !p.running.mustFinish {
 		p.cancelJob()
 	}
-	var kept []job
-	for _, j := range p.jobs {
-		if j.mustFinish {
-			kept = append(kept, j)
-		}
-	}
-	p.jobs = kept
+	p.jobs = slices.DeleteFunc(p.jobs, func(j job) bool { return !j.mustFinish })
 }
 
 func (p *partitionActor) stopIfResigned(c actor.Context) {
@@ -559,11 +555,14 @@ func (p *partitionActor) onFetchEvent(c actor.Context, work uint32, e fetch.Even
 		p.handleInput(c, fsm.EpochAhead{Work: work, BatchEpoch: e.BatchEpoch})
 	case fetch.BatchEpochAboveSource:
 		p.manager.config.Source.Refresh(p.worker.mirror, "a batch is newer than the source's metadata")
-		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: describeEvent(e)})
+		text := fmt.Sprintf("batch epoch %d is above the last known source leader epoch %d",
+			e.BatchEpoch, e.SourceEpoch)
+		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseInternal, Text: text})
 	case fetch.LeaderUnknown:
-		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: describeEvent(e)})
+		text := fmt.Sprintf("source leader unknown: %v", e.Err)
+		p.handleInput(c, fsm.Failed{Work: work, Cause: fsm.CauseConnection, Text: text})
 	case fetch.Failed:
-		p.handleInput(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Hold: holdOf(e.Err), Text: describeEvent(e)})
+		p.handleInput(c, fsm.Failed{Work: work, Cause: causeOf(e.Err), Hold: holdOf(e.Err), Text: textOf(e.Err)})
 	case fetch.NearEpoch:
 		p.startProactiveBump(c, e.SourceEpoch)
 	case fetch.SourceLeaderMoved:

@@ -138,20 +138,13 @@ func holdOf(err error) messages.Hold {
 	}
 }
 
-func describeEvent(e fetch.Event) string {
-	switch e := e.(type) {
-	case fetch.BatchEpochAboveSource:
-		return fmt.Sprintf("batch epoch %d is above the last known source leader epoch %d", e.BatchEpoch, e.SourceEpoch)
-	case fetch.LeaderUnknown:
-		return fmt.Sprintf("source leader unknown: %v", e.Err)
-	case fetch.Failed:
-		if held, ok := errors.AsType[*messages.HoldError](e.Err); ok {
-			return held.Detail // report only the underlying problem, without the text of the wrapping errors
-		}
-		return e.Err.Error()
-	default:
-		return fmt.Sprintf("%T", e)
+// textOf describes a fetcher's error. For a hold it has only the underlying problem, without the text of the wrapping
+// errors.
+func textOf(err error) string {
+	if held, ok := errors.AsType[*messages.HoldError](err); ok {
+		return held.Detail
 	}
+	return err.Error()
 }
 
 // setMode changes the replica's mode within the node's limit on concurrent disk operations.

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -327,20 +328,14 @@ func (m *Manager) logStepFailure(tp messages.TopicPartition, what string, err er
 // Close stops all partition actors and waits for their jobs. Stop the fetchers first. Close is
 // idempotent.
 func (m *Manager) Close() error {
+	defer m.workers.Wait()
 	if m.closed.Swap(true) {
-		m.workers.Wait()
 		return nil
 	}
 
 	m.cancel()
-	err := m.config.System.Root.StopFuture(m.pid).Wait()
-	kerr := m.config.System.Root.StopFuture(m.batcher).Wait()
-	if err == nil {
-		err = kerr
-	}
-
-	m.workers.Wait()
-	if err != nil {
+	root := m.config.System.Root
+	if err := cmp.Or(root.StopFuture(m.pid).Wait(), root.StopFuture(m.batcher).Wait()); err != nil {
 		return fmt.Errorf("stop partitions: %w", err)
 	}
 	return nil
