@@ -113,9 +113,16 @@ func (s *supervisor) reconcileTopic(c actor.Context, name string, previous *meta
 	}
 }
 
-// watchLeadership subscribes to the leadership of a partition. If the replica is unavailable, it
-// schedules a retry and returns nil.
-func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition) *partitionWatch {
+// leaderReplica returns the local replica and its LeadershipVersion if this node leads the
+// partition according to both the metadata (the led argument) and the replica itself. Otherwise it
+// returns nil. While led is set, it subscribes to the replica's leadership, or schedules a retry if
+// the replica is unavailable.
+func (s *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
+	if !led {
+		s.unwatch(tp)
+		return nil, 0
+	}
+
 	config := s.manager.config
 	replica, err := config.Replica(tp)
 	if err != nil {
@@ -123,35 +130,18 @@ func (s *supervisor) watchLeadership(c actor.Context, tp messages.TopicPartition
 		config.Log.Error("cannot start mirror partition: its replica is unavailable",
 			zap.String(messages.FieldTopic, tp.Topic), zap.Int32(messages.FieldPartition, tp.Partition), zap.Error(err))
 		actors.SendAfter(c, config.Clock, replicaRetryDelay, recheck{tp: tp})
-		return nil
-	}
-
-	w := s.watches[tp]
-	if w == nil || w.replica != replica {
-		s.unwatch(tp)
-		w = &partitionWatch{replica: replica, cancel: actors.WatchLeadership(c, replica, recheck{tp: tp})}
-		s.watches[tp] = w
-	}
-	return w
-}
-
-// leaderReplica returns the local replica and its LeadershipVersion if this node leads the
-// partition according to both the metadata (the led argument) and the replica itself. Otherwise it
-// returns nil.
-func (s *supervisor) leaderReplica(c actor.Context, tp messages.TopicPartition, led bool) (Replica, uint64) {
-	if !led {
-		s.unwatch(tp)
 		return nil, 0
 	}
-	w := s.watchLeadership(c, tp)
-	if w == nil {
-		return nil, 0
+	if w := s.watches[tp]; w == nil || w.replica != replica {
+		s.unwatch(tp)
+		s.watches[tp] = &partitionWatch{replica: replica, cancel: actors.WatchLeadership(c, replica, recheck{tp: tp})}
 	}
-	term, ok := actors.Leading(w.replica)
+
+	term, ok := actors.Leading(replica)
 	if !ok {
 		return nil, 0
 	}
-	return w.replica, term
+	return replica, term
 }
 
 func (s *supervisor) unwatch(tp messages.TopicPartition) {
