@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -16,6 +15,7 @@ import (
 	"kagami/actors/partition"
 	"kagami/cluster/bus"
 	"kagami/fsm/cut"
+	"kagami/internal/parallel"
 	"kagami/messages"
 	"kagami/messages/txns"
 	"kagami/persistence/metadata"
@@ -153,11 +153,9 @@ func (m *Manager) gatherWitnesses(
 	nodes := slices.Sorted(maps.Keys(leaders))
 	responses := make([][]partition.WitnessReport, len(nodes))
 	errs := make([]error, len(nodes))
-	var calls sync.WaitGroup
-	for i, node := range nodes {
-		calls.Go(func() { responses[i], errs[i] = readWitnesses.Call(ctx, m.config.Bus, node, q) })
-	}
-	calls.Wait()
+	parallel.For(len(nodes), len(nodes), func(i int) {
+		responses[i], errs[i] = readWitnesses.Call(ctx, m.config.Bus, nodes[i], q)
+	})
 	reports := map[messages.TopicPartition]partition.WitnessReport{}
 	for _, r := range slices.Concat(responses...) {
 		reports[r.TopicPartition] = r

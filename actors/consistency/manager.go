@@ -225,13 +225,7 @@ const (
 func callCoordinator[Request, Response any](
 	ctx context.Context, c Config, method bus.Method[Request, Response], mirror string, request Request,
 ) (response Response, _ error) {
-	leader := func() messages.NodeID {
-		t := c.Image().Topic(messages.MirrorStateTopic)
-		if t == nil {
-			return messages.NoNode
-		}
-		return t.Partitions[messages.CoordinatorShard(mirror, int32(len(t.Partitions)))].Leader
-	}
+	leader := func() messages.NodeID { return actors.MirrorCoordinator(c.Image(), mirror).Leader }
 	node := leader()
 	if node == messages.NoNode {
 		return response, notCoordinator(mirror)
