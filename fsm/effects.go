@@ -232,10 +232,7 @@ func (p *Partition) recordLoss(truncation Truncation, gap Gap) {
 		p.unreported = true
 	}
 
-	canWrite := p.cache == cacheValid && p.pending == nil
-	if p.unreported && canWrite && p.State() != messages.StateFailed {
-		p.sendDiagnostics()
-	}
+	p.sendDiagnostics()
 }
 
 func (p *Partition) addTruncation(c Truncation) {
@@ -290,11 +287,15 @@ func (p *Partition) mergeDiagnostics(in Loaded) messages.PartitionState {
 	return s
 }
 
-// sendDiagnostics sends the truncation totals and skipped offsets to the coordinator without
-// changing the state. It does nothing in FAILED, where the write would reset the retry attempts, or
-// in STOPPING, where it would remove the last mirror epoch. In those states the next regular write
-// carries the values.
+// sendDiagnostics sends unreported truncation totals and skipped offsets to the coordinator without
+// changing the state. It does nothing while it cannot write, in FAILED, where the write would reset
+// the retry attempts, or in STOPPING, where it would remove the last mirror epoch. The next regular
+// write then carries the values.
 func (p *Partition) sendDiagnostics() {
+	canWrite := p.cache == cacheValid && p.pending == nil
+	if !p.unreported || !canWrite {
+		return
+	}
 	if s := p.State(); s == messages.StateFailed || s == messages.StateStopping {
 		return
 	}

@@ -14,10 +14,6 @@ type Env struct {
 	Random float64 // Retry jitter, in [0, 1).
 }
 
-// deferredMax limits the inputs that wait for a coordinator write to finish. At most one input of
-// each type is queued.
-const deferredMax = 16
-
 // Partition drives the state machine of one mirror partition on its leader. It changes only in
 // [Partition.Step] and is not safe for concurrent use.
 //
@@ -299,9 +295,7 @@ func (p *Partition) onLoaded(in Loaded, env Env) {
 	if hold := p.stored.Hold; hold != "" && hold == p.stored.Forced.Hold && p.pending == nil {
 		p.fireEvent(EventRetry, env, eventDetails{}) // A forced recovery was interrupted between its two writes.
 	}
-	if p.unreported && p.pending == nil {
-		p.sendDiagnostics()
-	}
+	p.sendDiagnostics()
 }
 
 // reloadState stops all work and reads the state again, because the cached state no longer matches the
@@ -552,9 +546,7 @@ func (p *Partition) drainDeferred(env Env) {
 	for _, in := range waiting {
 		p.step(in, env)
 	}
-	if p.unreported && p.pending == nil && p.cache == cacheValid {
-		p.sendDiagnostics()
-	}
+	p.sendDiagnostics()
 }
 
 // deferInput queues an input until the pending coordinator write completes, replacing any queued
@@ -578,9 +570,7 @@ func (p *Partition) deferInput(in Input) {
 			return
 		}
 	}
-	if len(p.deferred) < deferredMax {
-		p.deferred = append(p.deferred, in)
-	}
+	p.deferred = append(p.deferred, in)
 }
 
 // keepStaleTruncation handles a result of cancelled work. If the result reports a truncation, the
