@@ -86,7 +86,8 @@ func (p *planner) planWrite(w fsm.Write) Result {
 			Cause: w.Cause, Principal: w.Principal, RequestID: w.RequestID,
 		})
 		if drop {
-			p.dropLastMirrorEpoch(w.Mirror, w.Partition)
+			// No LastMirrorEpochs record is needed, because applying the STOPPING record also removes the epoch.
+			delete(p.epochsOf(w.Mirror), w.Partition)
 		}
 	}
 	if w.LastMirrorEpoch != messages.NoEpoch && !isDuplicate(cur.state, w) {
@@ -95,32 +96,19 @@ func (p *planner) planWrite(w fsm.Write) Result {
 	return Result{Previous: next.Previous, Attempt: next.RetryAttempt}
 }
 
-// dropLastMirrorEpoch removes a partition's last mirror epoch from the planned state. No
-// LastMirrorEpochs record is needed, because applying the STOPPING record also removes the epoch.
-func (p *planner) dropLastMirrorEpoch(mirror string, tp messages.TopicPartition) {
-	if epochs, ok := p.epochs[mirror]; ok {
-		delete(epochs, tp)
-		return
+// epochsOf returns the planned last mirror epochs of a mirror, which the caller may modify.
+func (p *planner) epochsOf(mirror string) map[messages.TopicPartition]int32 {
+	if p.epochs[mirror] == nil {
+		p.epochs[mirror] = map[messages.TopicPartition]int32{}
+		if m := p.base.mirrors[mirror]; m != nil {
+			maps.Copy(p.epochs[mirror], m.epochs)
+		}
 	}
-	m := p.base.mirrors[mirror]
-	if m == nil {
-		return
-	}
-	if _, ok := m.epochs[tp]; ok {
-		p.epochs[mirror] = maps.Clone(m.epochs)
-		delete(p.epochs[mirror], tp)
-	}
+	return p.epochs[mirror]
 }
 
 func (p *planner) setLastMirrorEpoch(w fsm.Write) {
-	epochs, ok := p.epochs[w.Mirror]
-	if !ok {
-		epochs = map[messages.TopicPartition]int32{}
-		if m := p.base.mirrors[w.Mirror]; m != nil && m.epochs != nil {
-			epochs = maps.Clone(m.epochs)
-		}
-		p.epochs[w.Mirror] = epochs
-	}
+	epochs := p.epochsOf(w.Mirror)
 	if old, had := epochs[w.Partition]; had && old == w.LastMirrorEpoch {
 		return
 	}

@@ -328,14 +328,9 @@ func (s *Shard) Partitions(mirror string) []messages.TopicPartition {
 	if m == nil {
 		return nil
 	}
-	seen := map[messages.TopicPartition]struct{}{}
-	for tp := range m.states {
-		seen[tp] = struct{}{}
-	}
-	for tp := range m.epochs {
-		seen[tp] = struct{}{}
-	}
-	return slices.SortedFunc(maps.Keys(seen), messages.TopicPartition.Compare)
+	partitions := slices.AppendSeq(slices.Collect(maps.Keys(m.states)), maps.Keys(m.epochs))
+	slices.SortFunc(partitions, messages.TopicPartition.Compare)
+	return slices.Compact(partitions)
 }
 
 // Commit updates the in-memory state with the records of a [Plan], once they are in the log. Only
