@@ -2,6 +2,7 @@ package placement
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"go.uber.org/zap"
@@ -62,9 +63,9 @@ func (c Restart) BumpEpochs(ctx context.Context) error {
 		return nil
 	}
 	started := c.Clock.Now()
-	for at := 0; at < len(bumps); at += epochBumpsPerCommand {
+	for chunk := range slices.Chunk(bumps, epochBumpsPerCommand) {
 		out := c.Controller.Submit(ctx, messages.NodeRequester(c.Node, "crash"),
-			messages.BumpLeaderEpochs{Bumps: bumps[at:min(at+epochBumpsPerCommand, len(bumps))]})
+			messages.BumpLeaderEpochs{Bumps: chunk})
 		if out.Err != nil {
 			return out.Err
 		}
