@@ -105,7 +105,7 @@ func (s *Service) optionsInEffect(image *metadata.Image, req messages.TargetRequ
 	m := image.Mirror(req.Mirror)
 	standing := image.Target(req.Mirror)
 	if standing.Feeds() {
-		stored, _ := s.node.StoredSettings(req.Mirror, false) // without them, the given ones count as new
+		stored := storedSettings(s.node, req.Mirror) // without them, the given ones count as new
 		options = slices.Concat(
 			cycle.OptionTarget.If(namesOnly(req.Config, standing)),
 			cycle.OptionTargetConfig.If(kraft.SameSettings(req.Config, stored)),

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"kagami/fetch/kraft"
+	"kagami/actors/guest"
 	"kagami/fsm/feed"
 	"kagami/internal/clock"
 	"kagami/messages"
@@ -18,21 +18,12 @@ func (r *run) watchOutages(ctx context.Context) {
 	for clock.Tick(ctx, r.node.Clock, outageInterval) == nil {
 		now := r.node.Clock.Now()
 		stored := r.stored()
-		isUp := r.view.CurrentAt(now.Add(-feed.ViewAgeMax)) && hasLiveHost(r.view.Brokers())
+		isUp := r.view.CurrentAt(now.Add(-feed.ViewAgeMax)) && len(guest.Hosts(r.view.Brokers())) > 0
 		if since := watch.observe(now, isUp, stored.DownSince); since != stored.DownSince && stored.Runs() {
 			change := messages.ChangeTarget{Mirror: stored.Mirror, ID: stored.ID, DownSince: &since}
 			r.node.Apply(ctx, messages.Requester{}, change) // after a failure, the next round repeats this
 		}
 	}
-}
-
-func hasLiveHost(brokers map[int32]kraft.Broker) bool {
-	for _, b := range brokers {
-		if b.Live() && !b.Guest {
-			return true
-		}
-	}
-	return false
 }
 
 // outageWatch tells an outage from a short pause, such as an election of the target's controller.

@@ -98,10 +98,8 @@ func (p *planner) start(
 
 // storedSettings returns nothing if the settings cannot be decrypted. The next reversal then asks the operator for
 // them.
-func storedSettings(node *guest.Service, mirror string) (stored map[string]string) {
-	if m := node.Store.Image().Mirror(mirror); m != nil {
-		stored, _ = metadata.OpenTargetSettings(node.Secrets, m)
-	}
+func storedSettings(node *guest.Service, mirror string) map[string]string {
+	stored, _ := node.StoredSettings(mirror, false)
 	return stored
 }
 

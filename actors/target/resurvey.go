@@ -60,11 +60,7 @@ func (s *Service) requestSurvey(_ context.Context, id string) (request int, _ er
 // awaitTurn waits for delay or a request, and returns false once ctx has ended.
 func (s *surveyor) awaitTurn(ctx context.Context, delay time.Duration) bool {
 	defer s.node.Clock.AfterFunc(delay, func() { wakeup.Send(s.surveyDue) })()
-	select {
-	case <-s.surveyDue:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+	return wakeup.Receive(ctx, s.surveyDue)
 }
 
 // takeRequests returns the number of the latest request. For a new one, it also reads the target's ACLs or compares

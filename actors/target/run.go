@@ -230,14 +230,7 @@ func (r *run) decide(in feed.Input) (d feed.Decision, before feed.Status) {
 func (r *run) input() feed.Input {
 	image := r.node.Store.Image()
 	state := r.broker.State()
-	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest{
-		Running:      state.Running,
-		Address:      state.Address,
-		Registration: state.Registration,
-		RemovedAt:    state.RemovedAt,
-		Problem:      state.Problem,
-		Rejection:    state.Rejection,
-	}}
+	in := feed.Input{Now: r.node.Clock.Now(), Stored: r.job.Stored(image), Guest: feed.Guest(state)}
 	in.Topics, in.Unready = r.job.Topics(image)
 	if policy := r.job.policy; policy != nil {
 		in.DefaultReplicas = policy.DefaultReplicas()

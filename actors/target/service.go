@@ -156,22 +156,19 @@ func running(image *metadata.Image) (targets []*metadata.Target) {
 // supervise runs the unfinished targets while this node is the controller.
 func (s *Service) supervise(ctx context.Context) {
 	stopTimer := func() bool { return false }
-	for ctx.Err() == nil {
-		select {
-		case <-s.wake:
-		case <-ctx.Done():
-		}
+	for wakeup.Receive(ctx, s.wake) {
 		stopTimer()
 		image := s.node.Store.Image()
 		wanted := running(image)
-		if len(wanted) > 0 && ctx.Err() == nil {
+		if len(wanted) > 0 {
 			stopTimer = s.node.Clock.AfterFunc(superviseInterval, func() { wakeup.Send(s.wake) })
 		}
-		if ctx.Err() != nil || !s.node.IsController() {
+		if !s.node.IsController() {
 			wanted = nil
 		}
 		s.reconcile(ctx, image, wanted)
 	}
+	stopTimer()
 	s.reconcile(ctx, nil, nil)
 }
 

@@ -151,8 +151,7 @@ func (r *Report) originalConfigs(topics []string) (rows [][]any) {
 	}
 	for _, name := range topics {
 		t := adopted[name]
-		configs := messages.AdoptionLock()
-		maps.Copy(configs, t.Interim)
+		configs := t.Lock()
 		for key := range configs {
 			configs[key] = cmp.Or(t.Replaced[key], t.Retention[key], "(unset)")
 		}
