@@ -41,24 +41,6 @@ type mirrorJob struct {
 	joiningIn *metadata.Image
 }
 
-func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
-	r := &run{
-		node:   s.node,
-		log:    s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)),
-		first:  t,
-		sealed: sealed,
-		feed:   feed.New(),
-	}
-	r.surveyDue = make(chan struct{}, 1)
-	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
-	workers := []func(context.Context){r.watchPolicy, r.repeatSurvey, r.watchOutages}
-	if t.Return == nil { // a return has feed.CheckReturn instead
-		workers = append(workers, r.watchMembers)
-	}
-	r.start(ctx, s.config.System, workers...)
-	return r
-}
-
 // Stored returns the target's state in an image. If a newer one has replaced it, the result has ended. Stored may be
 // called concurrently.
 func (j *mirrorJob) Stored(image *metadata.Image) *metadata.Target {

@@ -69,16 +69,24 @@ type observations struct {
 	resurveyRequests, resurveyed int
 }
 
-// start connects to the target and runs the feed until r.stop is called. It sets r.broken instead if the settings are
-// unusable.
-func (r *run) start(ctx context.Context, system *actors.System, workers ...func(context.Context)) {
-	t := r.first
-	r.started = r.node.Clock.Now()
-	r.stop = func() {}
+// startRun connects to the target and runs the feed until the result's stop is called. It sets broken instead if the
+// settings are unusable.
+func (s *Service) startRun(ctx context.Context, t *metadata.Target, sealed map[string]string) *run {
+	r := &run{
+		node:      s.node,
+		log:       s.node.Log.Named("target").With(zap.String(messages.FieldMirror, t.Mirror)),
+		first:     t,
+		sealed:    sealed,
+		started:   s.node.Clock.Now(),
+		stop:      func() {},
+		surveyDue: make(chan struct{}, 1),
+		feed:      feed.New(),
+	}
+	r.job = &mirrorJob{run: r, mirrors: s.config.Mirrors}
 	r.conn, r.broken = r.node.Connect(ctx, t.Target)
 	if r.broken != nil {
 		r.log.Error("cannot feed the target", zap.Error(r.broken))
-		return
+		return r
 	}
 
 	r.log.Info("running the guest on this node", zap.String("target", t.Address),
@@ -101,21 +109,22 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 
 	ctx, cancel := context.WithCancel(ctx)
 	r.workers.Go(func() { r.conn.Cluster.UseRunningBrokers(ctx, r.view) })
-	for _, work := range append(workers, r.pollLogs) {
-		r.workers.Go(func() { work(ctx) })
+	r.workers.Go(func() { r.watchPolicy(ctx) })
+	r.workers.Go(func() { r.repeatSurvey(ctx) })
+	r.workers.Go(func() { r.watchOutages(ctx) })
+	r.workers.Go(func() { r.pollLogs(ctx) })
+	kind := "return"
+	if t.Return == nil {
+		kind = "target"
+		r.workers.Go(func() { r.watchMembers(ctx) }) // a return has feed.CheckReturn instead
 	}
 
 	execute := func(action feed.Action) { r.execute(ctx, action) }
-	kind := "target"
-	if t.Return != nil {
-		kind = "return"
-	}
-
 	props := actors.Props(r.node.Clock, r.log, func() actor.Actor { return &feedActor{run: r, execute: execute} })
-	pid := system.Root.SpawnPrefix(props, actors.Name(kind, t.Mirror))
+	pid := s.config.System.Root.SpawnPrefix(props, actors.Name(kind, t.Mirror))
 	r.stop = func() {
 		cancel()
-		_ = system.Root.StopFuture(pid).Wait() // the actor never blocks
+		_ = s.config.System.Root.StopFuture(pid).Wait() // the actor never blocks
 		r.workers.Wait()
 		r.broker.Close(func() {
 			cancelView()
@@ -123,6 +132,7 @@ func (r *run) start(ctx context.Context, system *actors.System, workers ...func(
 			r.conn.Close()
 		})
 	}
+	return r
 }
 
 func (r *run) mayRegister() bool {
