@@ -58,6 +58,14 @@ func (s *Service) newPlanner(
 	return p, nil
 }
 
+// reconnect is newPlanner with the stored settings of the mirror's standing target t.
+func (s *Service) reconnect(ctx context.Context, req messages.TargetRequest, t *metadata.Target) (*planner, error) {
+	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
+	survey.Fed = &t.Target
+	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
+	return s.newPlanner(ctx, req, survey)
+}
+
 // run calls check, and completes the report.
 func (p *planner) run(ctx context.Context, check func(context.Context)) {
 	ctx, cancel := context.WithTimeoutCause(ctx, guest.PlanTimeout, messages.ErrTimedOut)
@@ -366,57 +374,57 @@ func tenantTopics(image *metadata.Image, view *kraft.Snapshot, t *metadata.Targe
 	})
 }
 
-// snapshot returns the target's metadata, once that has been read.
-func (r *run) snapshot() (*kraft.Snapshot, error) {
+// viewOf returns the metadata of a target that runs on this node, once that has been read, and its stored state.
+func (s *Service) viewOf(id string) (*kraft.Snapshot, *metadata.Target, error) {
+	r, err := s.runByID(id)
+	if err != nil {
+		return nil, nil, err
+	}
 	if !r.view.CurrentAt(r.started) {
-		return nil, errors.New("the target's metadata has not been read yet; see kagami target status")
+		return nil, nil, errors.New("the target's metadata has not been read yet; see kagami target status")
 	}
 	view, _ := r.view.Snapshot()
-	return view, nil
+	return view, r.stored(), nil
 }
 
 func (s *Service) localOwnTopics(_ context.Context, id string) ([]string, error) {
-	r, err := s.runByID(id)
+	view, t, err := s.viewOf(id)
 	if err != nil {
 		return nil, err
 	}
-	view, err := r.snapshot()
-	if err != nil {
-		return nil, err
-	}
-	return tenantTopics(s.node.Store.Image(), view, r.stored()), nil
+	return tenantTopics(s.node.Store.Image(), view, t), nil
 }
 
 func (s *Service) localHostCount(_ context.Context, id string) (int, error) {
-	r, err := s.runByID(id)
-	if err != nil {
-		return 0, err
-	}
-	view, err := r.snapshot()
+	view, _, err := s.viewOf(id)
 	if err != nil {
 		return 0, err
 	}
 	return view.CountHosts(), nil
 }
 
-// newOptions returns those of the options that change a target that is being fed.
-func (s *Service) newOptions(
-	ctx context.Context, t *metadata.Target, o messages.TargetOptions,
-) (messages.TargetOptions, error) {
-	o = o.Beyond(t.Target)
-	if o.ReplicationFactor == 0 {
-		return o, nil
+// checkChange fails unless a request suits the fed target t. It returns the change that stores the new options.
+func (s *Service) checkChange(
+	ctx context.Context, t *metadata.Target, req messages.TargetRequest,
+) (messages.ChangeTarget, error) {
+	image := s.node.Store.Image()
+	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, TargetOptions: req.Beyond(t.Target)}
+	if err := checkReplaceable(t, image.TopicsOfMirror(t.Mirror), req.Replace); err != nil {
+		return change, err
 	}
-	hosts, err := guest.CallNode(ctx, s.node, hostCountCall, s.node.Store.Image().Controller(), t.ID)
+	if change.ReplicationFactor == 0 {
+		return change, nil
+	}
+	hosts, err := guest.CallNode(ctx, s.node, hostCountCall, image.Controller(), t.ID)
 	if err != nil {
-		return o, fmt.Errorf("count the target's brokers: %w", err)
+		return change, fmt.Errorf("count the target's brokers: %w", err)
 	}
-	if int(o.ReplicationFactor) > hosts {
-		return o, fmt.Errorf("%w: the replication factor is %d, but the target has only %s; choose a lower one, "+
-			"or add brokers first", messages.ErrInvalidRequest, o.ReplicationFactor,
+	if int(change.ReplicationFactor) > hosts {
+		return change, fmt.Errorf("%w: the replication factor is %d, but the target has only %s; choose a lower one, "+
+			"or add brokers first", messages.ErrInvalidRequest, change.ReplicationFactor,
 			plural.Count(hosts, "registered broker"))
 	}
-	return o, nil
+	return change, nil
 }
 
 // replaceSettings handles a request to plan or add a target for a mirror that already feeds one. Different settings
@@ -424,14 +432,10 @@ func (s *Service) newOptions(
 func (s *Service) replaceSettings(
 	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {
-	if err := checkReplaceable(t, s.node.Store.Image().TopicsOfMirror(t.Mirror), req.Replace); err != nil {
-		return none, err
-	}
-	options, err := s.newOptions(ctx, t, req.TargetOptions)
+	change, err := s.checkChange(ctx, t, req)
 	if err != nil {
 		return none, err
 	}
-	change := messages.ChangeTarget{Mirror: t.Mirror, ID: t.ID, TargetOptions: options}
 
 	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
 	survey.Fed = &t.Target
@@ -462,7 +466,7 @@ func (s *Service) replaceSettings(
 		}
 	}
 
-	isNew := options != messages.TargetOptions{} || change.Connection != nil
+	isNew := change.TargetOptions != messages.TargetOptions{} || change.Connection != nil
 	verdict, _ := plan.Report(survey)
 	if isNew && mayProceed(req, verdict) {
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {

@@ -10,7 +10,6 @@ import (
 
 	"kagami/actors/guest"
 	"kagami/fetch/kraft"
-	"kagami/fsm/plan"
 	"kagami/internal/config"
 	"kagami/messages"
 	"kagami/persistence/metadata"
@@ -152,19 +151,12 @@ func checkReplaceable(t *metadata.Target, topics []*metadata.Topic, names []stri
 func (s *Service) replaceBlocked(
 	ctx context.Context, who messages.Requester, t *metadata.Target, req messages.TargetRequest,
 ) (none messages.TargetReport, _ error) {
-	survey := s.node.NewSurvey(plan.Reconnect, t.Mirror)
-	survey.Fed = &t.Target
-	image := s.node.Store.Image()
-	if err := checkReplaceable(t, image.TopicsOfMirror(t.Mirror), req.Replace); err != nil {
-		return none, err
-	}
-	options, err := s.newOptions(ctx, t, req.TargetOptions)
+	topics := findBlocked(s.node.Store.Image(), req)
+	change, err := s.checkChange(ctx, t, req)
 	if err != nil {
 		return none, err
 	}
-	topics := findBlocked(image, req)
-	req.Config = kraft.WithKept(storedSettings(s.node, t.Mirror), nil, nil)
-	p, err := s.newPlanner(ctx, req, survey)
+	p, err := s.reconnect(ctx, req, t)
 	if err != nil {
 		return none, err
 	}
@@ -181,12 +173,7 @@ func (s *Service) replaceBlocked(
 		if err := p.lockAdopted(ctx); err != nil {
 			return none, err
 		}
-		change := messages.ChangeTarget{
-			Mirror:        t.Mirror,
-			ID:            t.ID,
-			Replaced:      p.report.Replaced,
-			TargetOptions: options,
-		}
+		change.Replaced = p.report.Replaced
 		if err := s.node.Apply(ctx, who, change).Err; err != nil {
 			return none, err
 		}
@@ -194,7 +181,7 @@ func (s *Service) replaceBlocked(
 
 	report := s.report(ctx, t.Mirror)
 	report.Replaced = p.report.Replaced
-	report.NewSettings = options != messages.TargetOptions{}
+	report.NewSettings = change.TargetOptions != messages.TargetOptions{}
 	report.Verdict = p.report.Verdict
 	report.Notes = p.report.Notes
 	return report, nil

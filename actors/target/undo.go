@@ -129,7 +129,7 @@ func (s *Service) undoTopics(
 
 	ds := destinations{&localDestination{node: s.node, who: who, moves: here, fenced: moves{topics: topics}}}
 	if len(moved.topics) > 0 {
-		there, refusal := s.openTargetDestination(ctx, req.Mirror, moved)
+		there, refusal := s.openTargetDestination(ctx, moved)
 		if refusal != nil {
 			return refusal, nil
 		}

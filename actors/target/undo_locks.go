@@ -74,9 +74,8 @@ type targetDestination struct {
 }
 
 // openTargetDestination connects with the stored settings. The caller must close the result unless there is an error.
-func (s *Service) openTargetDestination(ctx context.Context, mirror string, moved moves) (*targetDestination, error) {
-	req := messages.TargetRequest{Mirror: mirror, Config: kraft.WithKept(storedSettings(s.node, mirror), nil, nil)}
-	p, err := s.newPlanner(ctx, req, s.node.NewSurvey(plan.Reconnect, mirror))
+func (s *Service) openTargetDestination(ctx context.Context, moved moves) (*targetDestination, error) {
+	p, err := s.reconnect(ctx, messages.TargetRequest{Mirror: moved.target.Mirror}, moved.target)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +88,6 @@ func (s *Service) openTargetDestination(ctx context.Context, mirror string, move
 }
 
 func (d *targetDestination) inspect(ctx context.Context) error {
-	d.Survey.Fed = &d.target.Target
 	_, connected := d.Inspect(ctx, guest.Names(d.topics))
 	if verdict, _ := plan.Report(d.Survey); !connected || len(verdict.Refusals) > 0 {
 		return errors.New(strings.Join(verdict.Refusals, "; "))
