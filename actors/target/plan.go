@@ -210,7 +210,12 @@ func (p *planner) check(ctx context.Context) {
 		return
 	}
 
-	missing, err := new(userCheck).findMissing(ctx, p.Service, p.Cluster, p.req.Mirror)
+	p.surveyUsers(new(userCheck).findMissing(ctx, p.Service, p.Cluster, p.req.Mirror))
+}
+
+// surveyUsers adds the SCRAM users that cannot log in to the target to the survey. They are not copied, because Kafka's
+// admin API needs the password.
+func (p *planner) surveyUsers(missing []string, err error) {
 	p.Survey.Users.Missing = missing
 	if err != nil {
 		p.Survey.Users.Err = err.Error()

@@ -180,7 +180,7 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 		p.Survey.Skip("the groups and the ACLs", "a comparison of the topics")
 	}
 
-	p.checkUsers(ctx)
+	p.surveyUsers(missingOn(ctx, p.Cluster, returningUsers(p.Service, p.Settings, p.report.Target)))
 	found := &p.Survey.Selection
 	m := p.image.Mirror(p.req.Mirror)
 	toSource := p.plannedReturn().IsSource(m)
@@ -287,14 +287,4 @@ func (p *planner) checkReturnedGroups(ctx context.Context) error {
 		p.Survey.Groups = append(p.Survey.Groups, plan.Group{Name: name, OwnOffsets: true})
 	}
 	return nil
-}
-
-// checkUsers lists the SCRAM users of the applications that cannot log in to the target. A return does not copy them,
-// because Kafka's admin API needs the password.
-func (p *planner) checkUsers(ctx context.Context) {
-	missing, err := missingOn(ctx, p.Cluster, returningUsers(p.Service, p.Settings, p.report.Target))
-	p.Survey.Users.Missing = missing
-	if err != nil {
-		p.Survey.Users.Err = err.Error()
-	}
 }
