@@ -103,8 +103,7 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 			"for the next step, run: kagami status", m.Name)
 	}
 	r := planRoute(m, to, takes)
-	uncounted := m.Uncounted()
-	stranded := slices.DeleteFunc(slices.Clone(r.stay), func(t string) bool { return slices.Contains(uncounted, t) })
+	stranded := except(r.stay, m.Uncounted())
 	switch {
 	case len(r.refused) > 0:
 		return m, newError(ErrWrongDestination, r.refused,

@@ -423,31 +423,33 @@ func groupByReason(reasonOf map[string]string) (lines []string) {
 	return lines
 }
 
-// mirroredTopics returns the topics of m for which no stop has been requested.
-func mirroredTopics(m client.MirrorStatus) (names []string) {
+// topicsWhere returns the sorted names of the topics of m that match.
+func topicsWhere(m client.MirrorStatus, match func(client.TopicStatus) bool) (names []string) {
 	for _, t := range m.Topics {
-		if t.Status != protection.FailedOver {
+		if match(t) {
 			names = append(names, t.Name)
 		}
 	}
 	return names
+}
+
+// mirroredTopics returns the topics of m for which no stop has been requested.
+func mirroredTopics(m client.MirrorStatus) []string {
+	return topicsWhere(m, func(t client.TopicStatus) bool { return t.Status != protection.FailedOver })
 }
 
 // stoppedTopics returns the other topics of m.
-func stoppedTopics(m client.MirrorStatus) (names []string) {
-	for _, t := range m.Topics {
-		if t.Status == protection.FailedOver {
-			names = append(names, t.Name)
-		}
-	}
-	return names
+func stoppedTopics(m client.MirrorStatus) []string {
+	return topicsWhere(m, func(t client.TopicStatus) bool { return t.Status == protection.FailedOver })
 }
 
-func topicNames(m client.MirrorStatus) (names []string) {
-	for _, t := range m.Topics {
-		names = append(names, t.Name)
-	}
-	return names
+func topicNames(m client.MirrorStatus) []string {
+	return topicsWhere(m, func(client.TopicStatus) bool { return true })
+}
+
+// except returns the names that are not among the omitted ones.
+func except(names, omitted []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(omitted, name) })
 }
 
 func (op *operation) logf(format string, args ...any) {

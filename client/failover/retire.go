@@ -26,12 +26,10 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	if err != nil {
 		return nil, err
 	}
-	var copies, others, excludes []string
-	for _, t := range m.Topics {
-		if cycle.Decide(positionOf(m, t), cycle.Retire).Accepts() {
-			copies = append(copies, t.Name)
-		}
-	}
+	copies := topicsWhere(m, func(t client.TopicStatus) bool {
+		return cycle.Decide(positionOf(m, t), cycle.Retire).Accepts()
+	})
+	var others, excludes []string
 	for _, f := range m.Findings {
 		isStoppedOrDeleted := f.Kind == protection.KindStopped || f.Kind == protection.KindDeleted
 		if f.Risk && f.Kind.Retirable() && !isStoppedOrDeleted {

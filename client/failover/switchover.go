@@ -217,13 +217,10 @@ func (s *switchover) checkPreconditions(
 func withoutDeleted(m client.MirrorStatus) client.MirrorStatus { return without(m, deletedTopics(m)) }
 
 // deletedTopics returns the sorted topics of m that the source has deleted, and for which no stop has been requested.
-func deletedTopics(m client.MirrorStatus) (deleted []string) {
-	for _, t := range m.Topics {
-		if !t.DeletedAt.IsZero() && t.Status != protection.FailedOver {
-			deleted = append(deleted, t.Name)
-		}
-	}
-	return deleted
+func deletedTopics(m client.MirrorStatus) []string {
+	return topicsWhere(m, func(t client.TopicStatus) bool {
+		return !t.DeletedAt.IsZero() && t.Status != protection.FailedOver
+	})
 }
 
 // confirmPlan asks the operator, unless the switchover has nothing left to stop or fence.
@@ -351,18 +348,13 @@ func (s *switchover) leaveOutFinished(ctx context.Context, m client.MirrorStatus
 		}
 	}
 	m = s.leaveAlone(m, gone...)
-	isAccepted := func(topic string) bool {
-		return slices.Contains(accepted, topic)
-	}
-	if rest := slices.DeleteFunc(topicNames(m), isAccepted); len(rest) > 0 {
+	if rest := except(topicNames(m), accepted); len(rest) > 0 {
 		m = s.leaveAlone(m, accepted...)
 	}
 	moving := deletedTopics(s.selected) // the report lists them
 	note := protection.Finding{
-		Topics: slices.DeleteFunc(slices.Sorted(maps.Keys(s.leftAlone)), func(topic string) bool {
-			return slices.Contains(moving, topic)
-		}),
-		Text: "moved, retired or deleted on the source earlier, and left alone",
+		Topics: except(slices.Sorted(maps.Keys(s.leftAlone)), moving),
+		Text:   "moved, retired or deleted on the source earlier, and left alone",
 	}
 	if len(note.Topics) > 0 {
 		s.logf("Note: %s.", escape.OneLine(note.String()))

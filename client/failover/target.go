@@ -133,9 +133,7 @@ func (op *operation) awaitTarget(ctx context.Context, before, m client.MirrorSta
 			waiting = []string{"the mirror's coordinator does not respond"}
 		case !slices.ContainsFunc(moving, func(topic string) bool { return !moved.Names(topic) }):
 			report.Target = m.Target.Address
-			report.Here = slices.DeleteFunc(topicNames(m), func(topic string) bool {
-				return slices.Contains(moving, topic)
-			})
+			report.Here = except(topicNames(m), moving)
 			report.addWarnings(m)
 			op.awaitGuestGone(ctx, m)
 			return nil

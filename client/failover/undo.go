@@ -75,11 +75,9 @@ func undo(ctx context.Context, dst *client.Client, o Options, action messages.Ta
 // leaveOutDeleted returns m without the stopped topics that the source had deleted, unless no others are stopped.
 func (op *operation) leaveOutDeleted(m client.MirrorStatus) client.MirrorStatus {
 	note := protection.Finding{Text: "deleted on the source, so each copy stays writable; retire it with kagami retire"}
-	for _, t := range m.Topics {
-		if t.Status == protection.FailedOver && !t.DeletedAt.IsZero() {
-			note.Topics = append(note.Topics, t.Name)
-		}
-	}
+	note.Topics = topicsWhere(m, func(t client.TopicStatus) bool {
+		return t.Status == protection.FailedOver && !t.DeletedAt.IsZero()
+	})
 	if len(note.Topics) == 0 || len(note.Topics) == len(stoppedTopics(m)) {
 		return m
 	}

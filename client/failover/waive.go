@@ -38,7 +38,7 @@ func RevokeWaivers(ctx context.Context, dst *client.Client, mirror string, entri
 					m.Name, entry, messages.FormatList(stored))
 			}
 		}
-		return slices.DeleteFunc(stored, func(entry string) bool { return slices.Contains(entries, entry) }), nil
+		return except(stored, entries), nil
 	})
 }
 
