@@ -250,11 +250,7 @@ func (s *switchover) findHolder(ctx context.Context, m client.MirrorStatus) ([]s
 	if i < 0 {
 		return nil, nil
 	}
-	source, err := s.readSource(ctx, mirroredTopics(m))
-	if err != nil {
-		return nil, err
-	}
-	c, err := s.compareGroups(ctx, source)
+	c, err := s.readGroups(ctx, mirroredTopics(m))
 	if err != nil {
 		return nil, err
 	}
@@ -262,7 +258,7 @@ func (s *switchover) findHolder(ctx context.Context, m client.MirrorStatus) ([]s
 	waits := len(c.groupsWhere(c.differs)) > 0 ||
 		slices.ContainsFunc(m.Details, func(p client.DescribedPartition) bool {
 			return progress.Match(p.Topic) &&
-				p.LogEnd < source.ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+				p.LogEnd < c.source.ends[messages.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
 		})
 	if !waits {
 		return nil, err

@@ -60,6 +60,15 @@ func (s *switchover) compareGroups(ctx context.Context, source sourceState) (c g
 	return c, nil
 }
 
+// readGroups reads the offsets of the mirrored groups in the sorted topics from both clusters.
+func (s *switchover) readGroups(ctx context.Context, topics []string) (groupComparison, error) {
+	source, err := s.readSource(ctx, topics)
+	if err != nil {
+		return groupComparison{}, err
+	}
+	return s.compareGroups(ctx, source)
+}
+
 // groupsWhere returns the sorted groups that have an offset on the source for which match returns true.
 func (c groupComparison) groupsWhere(match func(group string, tp messages.TopicPartition) bool) (found []string) {
 	for _, group := range slices.Sorted(maps.Keys(c.source.committed)) {
@@ -142,11 +151,7 @@ func (s *switchover) findGroupsBelowStart(ctx context.Context, m client.MirrorSt
 	if _, found := protection.Find(m.Findings, protection.KindBelowStart); !found {
 		return nil, nil
 	}
-	source, err := s.readSource(ctx, mirroredTopics(m))
-	if err != nil {
-		return nil, err
-	}
-	c, err := s.compareGroups(ctx, source)
+	c, err := s.readGroups(ctx, mirroredTopics(m))
 	if err != nil {
 		return nil, err
 	}

@@ -649,13 +649,9 @@ func (s *switchover) findLateCommits(ctx context.Context, m client.MirrorStatus,
 	if err != nil {
 		return nil, err
 	}
-	now, err := s.readSource(ctx, slices.DeleteFunc(topicNames(m), func(topic string) bool { return reversed[topic] }))
+	c, err := s.readGroups(ctx, slices.DeleteFunc(topicNames(m), func(topic string) bool { return reversed[topic] }))
 	if err != nil {
 		return nil, err
 	}
-	c, err := s.compareGroups(ctx, now)
-	if err != nil {
-		return nil, err
-	}
-	return slices.Compact(slices.Sorted(slices.Values(append(c.groupsWhere(c.isLower), now.inTxn...)))), nil
+	return slices.Compact(slices.Sorted(slices.Values(append(c.groupsWhere(c.isLower), c.source.inTxn...)))), nil
 }
