@@ -3,7 +3,6 @@ package failover
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"kagami/client"
@@ -121,8 +120,10 @@ func (op *operation) checkDestination(takes bool) (client.MirrorStatus, error) {
 	if len(r.stay) == 0 {
 		r.stay = r.arrived
 	}
+	// The status has the next step itself, with the operator's connection.
 	return m, newError(ErrWrongDestination, r.stay, "nothing was changed, because this command cannot move these "+
-		"topics there at present:%s%s", bulletList(r.stay), describeNextStep(m))
+		"topics there at present:%s\n%s\nFor the next step, run: kagami status",
+		bulletList(r.stay), escape.OneLine(m.Situation.Sentence))
 }
 
 // findLateRepetition returns the result of a failover whose topics are all returning from an earlier one, and
@@ -156,11 +157,6 @@ func (op *operation) findLateRepetition() *Report {
 		report.Target = writer
 	}
 	return report
-}
-
-// describeNextStep returns further lines for an error. The status has the step itself, with the operator's connection.
-func describeNextStep(m client.MirrorStatus) string {
-	return fmt.Sprintf("\n%s\nFor the next step, run: kagami status", escape.OneLine(m.Situation.Sentence))
 }
 
 // awaitCoordinator replaces op.selected if it lacks the report of the mirror's coordinator, which names the targets.

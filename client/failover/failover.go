@@ -382,7 +382,7 @@ func UnselectedPeers(m client.MirrorStatus) (missing []string) {
 }
 
 // findMovedAway describes the topics of m that have failed over, but reject writes because a later
-// switchover moved them to another cluster. The keys are their names.
+// switchover moved them to another cluster. The keys are their names. After an error, the map is empty but not nil.
 func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (map[string]string, error) {
 	found := map[string]string{}
 	stopped := stoppedTopics(m)
@@ -391,7 +391,7 @@ func (op *operation) findMovedAway(ctx context.Context, m client.MirrorStatus) (
 	}
 	fences, err := readWriteFences(ctx, op.dst.Kgo(), stopped)
 	if err != nil {
-		return nil, fmt.Errorf("destination: %w", err)
+		return found, fmt.Errorf("destination: %w", err)
 	}
 	moves := op.findMoves(ctx, stopped)
 	for _, topic := range stopped {

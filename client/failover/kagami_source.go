@@ -177,11 +177,7 @@ func (s *switchover) liftWriteFence(ctx context.Context) error {
 			topics = append(topics, topic)
 		}
 	}
-	var fences map[string]string
-	var err error
-	if len(topics) > 0 {
-		fences, err = readWriteFences(ctx, s.src, topics)
-	}
+	fences, err := readWriteFences(ctx, s.src, topics)
 	topics = slices.DeleteFunc(topics, func(topic string) bool { return fences[topic] != s.writeFenceValue() })
 	// Without a list of the topics that this run fenced, only the destination can tell which topics
 	// to unfence. A failed lookup there is then an error.

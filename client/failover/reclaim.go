@@ -72,9 +72,7 @@ func (op *operation) describeCreated(ctx context.Context) (rows []TopicReport) {
 
 // findReadOnly returns the reason for each selected topic that stays read-only after the failover's stop.
 func (op *operation) findReadOnly(ctx context.Context) map[string]string {
-	found := map[string]string{}
-	away, _ := op.findMovedAway(ctx, op.selected) // a failover does not depend on this check
-	maps.Copy(found, away)
+	found, _ := op.findMovedAway(ctx, op.selected) // a failover does not depend on this check
 	if op.reclaims() || op.To != "" || op.selected.Return == nil {
 		return found
 	}
