@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -29,7 +28,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 	copies := topicsWhere(m, func(t client.TopicStatus) bool {
 		return cycle.Decide(positionOf(m, t), cycle.Retire).Accepts()
 	})
-	var others, excludes []string
+	var others []string
 	for _, f := range m.Findings {
 		isStoppedOrDeleted := f.Kind == protection.KindStopped || f.Kind == protection.KindDeleted
 		if f.Risk && f.Kind.Retirable() && !isStoppedOrDeleted {
@@ -51,10 +50,7 @@ func Retire(ctx context.Context, dst *client.Client, o Options) ([]string, error
 			return nil, err
 		}
 	}
-	for _, topic := range others {
-		excludes = append(excludes, regexp.QuoteMeta(topic))
-	}
-	results, err := dst.RetireMirrorTopics(ctx, m.Name, copies, excludes...)
+	results, err := dst.RetireMirrorTopics(ctx, m.Name, copies, protection.ExactPatterns(others)...)
 	if err = errors.Join(err, results.Err()); err != nil {
 		return nil, fmt.Errorf("retire topics: %w", err)
 	}

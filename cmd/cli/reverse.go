@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"regexp"
 	"slices"
 	"time"
 
@@ -70,11 +69,7 @@ func failbackSteps(r *targetcli.Report, here protection.Connection) []protection
 	if !r.IsReversal(messages.ReversalFailback) {
 		return nil
 	}
-	var patterns []string
-	for _, topic := range r.Reversal.Topics {
-		patterns = append(patterns, regexp.QuoteMeta(topic))
-	}
-	topics := cmp.Or(messages.FormatList(patterns), ".*")
+	topics := cmp.Or(messages.FormatList(protection.ExactPatterns(r.Reversal.Topics)), ".*")
 	step := func(purpose, command string, args []string, ifSecured ...string) protection.Step {
 		source := protection.Connection{Bootstrap: r.Reversal.Follower}
 		if here.CommandConfig != "" {

@@ -5,7 +5,6 @@ package protection
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -365,11 +364,7 @@ func (a adviser) selectTopics(advice cycle.Advice, topics []string) (optional, r
 }
 
 func nameTopics(topics []string) []string {
-	var patterns []string
-	for _, topic := range topics {
-		patterns = append(patterns, regexp.QuoteMeta(topic))
-	}
-	return []string{"--topics", messages.FormatList(patterns)}
+	return []string{"--topics", messages.FormatList(ExactPatterns(topics))}
 }
 
 const patternsPlaceholder = "PATTERNS"

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -300,14 +301,19 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 // one has a name that no topic can have.
 func topicPatterns(topics []string) (string, bool) {
 	const namesMax = 20
-	var patterns []string
+	isInvalid := func(topic string) bool { return messages.CheckTopicName(topic) != nil }
+	if len(topics) > namesMax || slices.ContainsFunc(topics, isInvalid) {
+		return "", false
+	}
+	return messages.FormatList(ExactPatterns(topics)), len(topics) > 0
+}
+
+// ExactPatterns returns, for each topic, the pattern that matches only its name.
+func ExactPatterns(topics []string) (patterns []string) {
 	for _, topic := range topics {
-		if len(patterns) == namesMax || messages.CheckTopicName(topic) != nil {
-			return "", false
-		}
 		patterns = append(patterns, regexp.QuoteMeta(topic))
 	}
-	return messages.FormatList(patterns), len(patterns) > 0
+	return patterns
 }
 
 // CommandLine returns the line that runs a kagami command, with its arguments quoted for a shell.
