@@ -196,36 +196,27 @@ func (a adviser) startExcluded() *Step {
 
 func (a adviser) duringOutage(f Finding) Situation {
 	since := timefmt.Time(f.Since)
+	diagnose := func(name SituationName, text, purpose string) Situation {
+		return Situation{Name: name, Sentence: text, Next: a.step(cycle.Diagnosis, purpose, "check")}
+	}
 	switch {
 	case f.Kind == KindSourceRefuses:
-		return Situation{
-			Name: SourceRefuses,
-			Sentence: "This cluster cannot log in to the source, which may still take writes, " +
-				"and has copied nothing since " + since + ".",
-			Next: a.step(cycle.Diagnosis,
-				"Do not fail over unless the source is lost, but find out which setting is wrong", "check"),
-		}
+		return diagnose(SourceRefuses,
+			"This cluster cannot log in to the source, which may still take writes, "+
+				"and has copied nothing since "+since+".",
+			"Do not fail over unless the source is lost, but find out which setting is wrong")
 	case f.Kind == KindSourceReplaced:
-		return Situation{
-			Name: SourceIsReplaced,
-			Sentence: "Another cluster answers at the source's address, and nothing has been copied since " + since +
-				".",
-			Next: a.step(cycle.Diagnosis,
-				"Find out whether the address is wrong or the source was rebuilt", "check"),
-		}
+		return diagnose(SourceIsReplaced,
+			"Another cluster answers at the source's address, and nothing has been copied since "+since+".",
+			"Find out whether the address is wrong or the source was rebuilt")
 	case f.Kind != KindSourceDown:
-		return Situation{
-			Name: SourceUnreadable,
-			Sentence: "This cluster cannot read the source, which may still take writes, " +
-				"and has copied nothing since " + since + ".",
-			Next: a.step(cycle.Diagnosis,
-				"Do not fail over unless the source is lost, but find out what is wrong", "check"),
-		}
+		return diagnose(SourceUnreadable,
+			"This cluster cannot read the source, which may still take writes, and has copied nothing since "+since+".",
+			"Do not fail over unless the source is lost, but find out what is wrong")
 	case a.Summary.Partitions == 0:
-		return Situation{Name: SourceIsDown,
-			Sentence: "The source does not respond, and no topic has been copied from it.",
-			Next: a.step(cycle.Diagnosis,
-				"Test the address and the network", "check")}
+		return diagnose(SourceIsDown,
+			"The source does not respond, and no topic has been copied from it.",
+			"Test the address and the network")
 	}
 	loss := "how much a failover would lose is unknown"
 	if a.Summary.RPO() >= 0 && a.Summary.CompleteAt > 0 {
