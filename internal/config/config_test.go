@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"kagami/messages"
 )
 
@@ -182,7 +184,7 @@ func TestCandidatesAreListedInPrecedenceOrder(t *testing.T) {
 		if c.Written != nil {
 			written = *c.Written
 		}
-		s = append(s, c.Name+"="+*c.Value+" ("+written+") "+c.Source.String())
+		s = append(s, c.Name+"="+*c.Value+" ("+written+") "+kmsg.ConfigSource(c.Source).String())
 	}
 	want := []string{
 		"retention.ms=9 (9) DYNAMIC_TOPIC_CONFIG", "log.retention.ms=5 (5) DYNAMIC_DEFAULT_BROKER_CONFIG",

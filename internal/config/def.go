@@ -70,22 +70,6 @@ const (
 	ChangeNever
 )
 
-// String says whether a config with this value is dynamic.
-func (c Change) String() string {
-	switch c {
-	case ChangeAlways:
-		return "yes"
-	case ChangeRestart:
-		return "no"
-	case ChangeDynamicOnly:
-		return "dynamic only"
-	case ChangeNever:
-		return "read-only"
-	default:
-		return fmt.Sprintf("Change(%d)", int8(c))
-	}
-}
-
 // Def defines a config key. Definitions are shared and must not be modified.
 type Def struct {
 	Name    string

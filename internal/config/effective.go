@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"maps"
 	"strconv"
 	"strings"
@@ -24,32 +23,6 @@ const (
 	SourceClientMetrics Source = 7
 	SourceGroup         Source = 8
 )
-
-// String returns Kafka's name of the source.
-func (s Source) String() string {
-	switch s {
-	case SourceMirror:
-		return "UNKNOWN"
-	case SourceTopic:
-		return "DYNAMIC_TOPIC_CONFIG"
-	case SourceBroker:
-		return "DYNAMIC_BROKER_CONFIG"
-	case SourceBrokerDefault:
-		return "DYNAMIC_DEFAULT_BROKER_CONFIG"
-	case SourceStatic:
-		return "STATIC_BROKER_CONFIG"
-	case SourceLogger:
-		return "DYNAMIC_BROKER_LOGGER_CONFIG"
-	case SourceClientMetrics:
-		return "DYNAMIC_CLIENT_METRICS_CONFIG"
-	case SourceGroup:
-		return "DYNAMIC_GROUP_CONFIG"
-	case SourceDefault:
-		return "DEFAULT_CONFIG"
-	default:
-		return fmt.Sprintf("Source(%d)", int8(s))
-	}
-}
 
 // Layer holds the config values of one origin, such as the properties file. In a list of layers,
 // earlier ones take precedence.

@@ -111,8 +111,12 @@ func (d *Def) writeReferenceRow(b *strings.Builder) {
 	if valid := d.Valid(); valid != "" {
 		kind = append(kind, valid)
 	}
-	if d.Change == ChangeDynamicOnly || d.Change == ChangeNever {
-		kind = append(kind, d.Change.String())
+	switch d.Change {
+	case ChangeDynamicOnly:
+		kind = append(kind, "dynamic only")
+	case ChangeNever:
+		kind = append(kind, "read-only")
+	case ChangeAlways, ChangeRestart:
 	}
 	if listener {
 		kind = append(kind, "per listener")
