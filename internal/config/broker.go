@@ -2,11 +2,8 @@ package config
 
 import (
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
-
-	"kagami/messages"
 )
 
 // Node config keys.
@@ -93,7 +90,7 @@ const (
 	ReadyMaxLagMs      = "kagami.ready.max.lag.ms"
 )
 
-var brokerSet = newSet("broker", crossCheckBroker,
+var brokerSet = newSet("broker", notAbove(MirrorFailedRetryInitial, MirrorFailedRetryMax),
 	brokerNodeDefs(), brokerNetDefs(), brokerListenerDefs(), brokerAccessDefs(), brokerLogDefs(), brokerTopicDefs(),
 	brokerGroupDefs(), brokerShareDefs(), brokerTxnDefs(), brokerMirrorDefs(), brokerReplicaDefs(), brokerClusterDefs(),
 	brokerKagamiDefs())
@@ -654,16 +651,6 @@ func brokerKagamiDefs() []Def {
 				"/healthz/mirrors returns 503. That endpoint ignores paused and stopped partitions.",
 		},
 	}
-}
-
-func crossCheckBroker(v Values) []error {
-	if a, b := v.Int64(MirrorFailedRetryInitial), v.Int64(MirrorFailedRetryMax); a > b {
-		return []error{
-			fmt.Errorf("%w: %s (%d) is above %s (%d)",
-				messages.ErrInvalidConfig, MirrorFailedRetryInitial, a, MirrorFailedRetryMax, b),
-		}
-	}
-	return nil
 }
 
 // ValidateFile validates a node's properties file and reports all errors, each wrapping

@@ -50,6 +50,16 @@ func between(least, most float64) check {
 	}}
 }
 
+// notAbove returns a cross-check that the config low does not exceed the config high.
+func notAbove(low, high string) func(Values) error {
+	return func(v Values) error {
+		if a, b := v.Int64(low), v.Int64(high); a > b {
+			return fmt.Errorf("%w: %s (%d) is above %s (%d)", messages.ErrInvalidConfig, low, a, high, b)
+		}
+		return nil
+	}
+}
+
 // compressionLevels accepts a compression level in the given range, or -1 for the codec's default.
 func compressionLevels(least, most float64) check {
 	c := between(least, most)

@@ -179,10 +179,10 @@ type Set struct {
 	defs  map[string]*Def
 	names []string // the keys of defs, sorted
 	// crossCheck validates constraints that involve several keys. It may be nil.
-	crossCheck func(v Values) []error
+	crossCheck func(v Values) error
 }
 
-func newSet(kind string, crossCheck func(Values) []error, groups ...[]Def) *Set {
+func newSet(kind string, crossCheck func(Values) error, groups ...[]Def) *Set {
 	s := &Set{kind: kind, defs: make(map[string]*Def), crossCheck: crossCheck}
 	for _, g := range groups {
 		for i := range g {
@@ -240,7 +240,7 @@ func (s *Set) Validate(configs map[string]string) error {
 		}
 	}
 	if len(errs) == 0 && s.crossCheck != nil {
-		errs = s.crossCheck(Values{set: s, values: configs})
+		return s.crossCheck(Values{set: s, values: configs})
 	}
 	return errors.Join(errs...)
 }

@@ -398,11 +398,7 @@ func isAuthPlugin(key string) bool {
 func checkListenerKeys(static map[string]string) (handled map[string]bool, errs []error) {
 	handled = make(map[string]bool)
 	names := make(map[string]bool)
-	listeners, ok := static["listeners"]
-	if !ok {
-		listeners = *brokerSet.Lookup("listeners").Default
-	}
-	for _, item := range messages.ParseList(listeners) {
+	for _, item := range BrokerValues(nil, static).List("listeners") {
 		name, _, _ := strings.Cut(item, "://")
 		names[strings.ToLower(name)] = true
 	}

@@ -1,10 +1,6 @@
 package config
 
-import (
-	"fmt"
-
-	"kagami/messages"
-)
+import "kagami/messages"
 
 // Topic config keys.
 const (
@@ -44,7 +40,8 @@ const (
 	RemoteStorageEnable    = "remote.storage.enable"
 )
 
-var topicSet = newSet("topic", crossCheckTopic, topicLogDefs(), topicCleanupDefs(), topicTieredStorageDefs(),
+var topicSet = newSet("topic", notAbove(MinCompactionLagMs, MaxCompactionLagMs),
+	topicLogDefs(), topicCleanupDefs(), topicTieredStorageDefs(),
 	topicMirrorDefs())
 
 // Topic returns the set of topic configs.
@@ -230,14 +227,4 @@ func topicMirrorDefs() []Def {
 			Doc: "If set, produce requests fail with POLICY_VIOLATION and this text. kagami switchover sets it on " +
 				"the source. It is deleted when the topic starts or stops mirroring. Never copied from the source."},
 	}
-}
-
-// crossCheckTopic validates constraints between topic configs, as Kafka's LogConfig does.
-func crossCheckTopic(v Values) []error {
-	var errs []error
-	if a, b := v.Int64(MinCompactionLagMs), v.Int64(MaxCompactionLagMs); a > b {
-		errs = append(errs, fmt.Errorf("%w: %s (%d) is above %s (%d)",
-			messages.ErrInvalidConfig, MinCompactionLagMs, a, MaxCompactionLagMs, b))
-	}
-	return errs
 }
