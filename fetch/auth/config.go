@@ -7,6 +7,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -84,18 +85,9 @@ func (c Config) GoString() string { return "auth.Config{" + c.String() + "}" }
 func Parse(configs map[string]string) (Config, error) {
 	c := Config{Protocol: valueOr(configs, keyProtocol, "PLAINTEXT")}
 	var errs []error
-	useTLS := false
-	useSASL := false
-	switch c.Protocol {
-	case "PLAINTEXT":
-	case "SSL":
-		useTLS = true
-	case "SASL_PLAINTEXT":
-		useSASL = true
-	case "SASL_SSL":
-		useTLS = true
-		useSASL = true
-	default:
+	useTLS := c.Protocol == "SSL" || c.Protocol == "SASL_SSL"
+	useSASL := c.Protocol == "SASL_PLAINTEXT" || c.Protocol == "SASL_SSL"
+	if !useTLS && !useSASL && c.Protocol != "PLAINTEXT" {
 		errs = append(errs, invalidConfigError(keyProtocol, "%q is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL",
 			c.Protocol))
 	}
@@ -152,10 +144,7 @@ func dialSocket(ctx context.Context, kind, address string) (net.Conn, error) {
 }
 
 func valueOr(configs map[string]string, key, otherwise string) string {
-	if v, ok := configs[key]; ok && strings.TrimSpace(v) != "" {
-		return strings.TrimSpace(v)
-	}
-	return otherwise
+	return cmp.Or(strings.TrimSpace(configs[key]), otherwise)
 }
 
 func invalidConfigError(key, format string, args ...any) error {

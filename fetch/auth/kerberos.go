@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -64,10 +65,7 @@ func (c *Config) parseKerberos(service string, options map[string]string) []erro
 
 // newSessionAuth creates a Kerberos client for a single SASL session.
 func (k *kerberosCredentials) newSessionAuth(context.Context) (kerberos.Auth, error) {
-	file := os.Getenv("KRB5_CONFIG")
-	if file == "" {
-		file = krb5File
-	}
+	file := cmp.Or(os.Getenv("KRB5_CONFIG"), krb5File)
 	realms, err := config.Load(file)
 	if err != nil {
 		return kerberos.Auth{}, &KerberosError{What: "realms", File: file, Err: err}
