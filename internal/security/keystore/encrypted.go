@@ -1,7 +1,6 @@
 package keystore
 
 import (
-	"bytes"
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
@@ -33,11 +32,7 @@ type encryptedKey struct {
 
 // decryptPEM returns the private key in text as unencrypted PEM.
 func decryptPEM(text []byte, password string) ([]byte, error) {
-	for rest := text; ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			break
-		}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		switch {
 		case strings.Contains(block.Headers["Proc-Type"], "ENCRYPTED"):
 			return nil, ErrLegacyKey
@@ -68,11 +63,7 @@ func decrypt(der []byte, password string) ([]byte, error) {
 	if err != nil {
 		return nil, ErrBadPair
 	}
-	var out bytes.Buffer
-	if err := pem.Encode(&out, &pem.Block{Type: "PRIVATE KEY", Bytes: der}); err != nil {
-		return nil, ErrBadPair
-	}
-	return out.Bytes(), nil
+	return pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), nil
 }
 
 // checkEncryption validates a key's algorithms, cost and lengths. The pkcs8 library supports only

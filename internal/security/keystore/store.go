@@ -67,9 +67,7 @@ func (s Store) read() ([]byte, error) {
 }
 
 func (s Store) wrapError(err error) error {
-	name := s.File
-	name = cmp.Or(name, "inline PEM")
-	return fmt.Errorf("%w: %s: %w", ErrStore, name, err)
+	return fmt.Errorf("%w: %s: %w", ErrStore, cmp.Or(s.File, "inline PEM"), err)
 }
 
 // KeyPair loads the private key and its certificate chain. If a JKS has several keys, it uses the
@@ -87,17 +85,13 @@ func (s Store) KeyPair() (tls.Certificate, error) {
 }
 
 func (s Store) decodeKey(b []byte) (tls.Certificate, error) {
-	switch s.Type {
-	case "PEM":
-		if b != nil {
-			return decodePEMKeyPair(b, b, s.KeyPassword)
-		}
-		return decodePEMKeyPair([]byte(s.Key), []byte(s.Chain), s.KeyPassword)
-	case "JKS", "PKCS12":
-	default:
-		return tls.Certificate{}, ErrType
-	}
 	switch {
+	case s.Type == "PEM" && b != nil:
+		return decodePEMKeyPair(b, b, s.KeyPassword)
+	case s.Type == "PEM":
+		return decodePEMKeyPair([]byte(s.Key), []byte(s.Chain), s.KeyPassword)
+	case s.Type != "JKS" && s.Type != "PKCS12":
+		return tls.Certificate{}, ErrType
 	case bytes.HasPrefix(b, jksMagic):
 		return s.decodeJKSKeyPair(b)
 	case bytes.Contains(b, pemMark):
@@ -155,8 +149,7 @@ func (s Store) decodeJKSKeyPair(b []byte) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
-	password := s.KeyPassword
-	password = cmp.Or(password, s.Password)
+	password := cmp.Or(s.KeyPassword, s.Password)
 	for _, alias := range ks.Aliases() {
 		if !ks.IsPrivateKeyEntry(alias) {
 			continue
