@@ -148,10 +148,6 @@ func (b *Bus) Request(ctx context.Context, subject string, payload []byte) ([]by
 		ctx, cancel = context.WithTimeoutCause(ctx, timeout, messages.ErrTimedOut)
 		defer cancel()
 	}
-	return b.request(ctx, subject, payload, timeout)
-}
-
-func (b *Bus) request(ctx context.Context, subject string, payload []byte, timeout time.Duration) ([]byte, error) {
 	msg := nats.NewMsg(subject)
 	msg.Data = payload
 	msg.Header.Set(headerTimeout, strconv.FormatInt(max(1, timeout.Milliseconds()), 10))

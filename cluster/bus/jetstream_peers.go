@@ -24,9 +24,9 @@ import (
 // that account, because the embedded server has no client listener.
 
 // configureSystemUsers configures two users: a default user for connections without credentials,
-// and a user of the system account. It returns the system user's key. It uses NKeys because the
-// server warns about plaintext passwords.
-func configureSystemUsers(options *server.Options) (nkeys.KeyPair, error) {
+// and a user of the system account. It returns the option that logs in as the system user. It uses
+// NKeys because the server warns about plaintext passwords.
+func configureSystemUsers(options *server.Options) (nats.Option, error) {
 	node, err := nkeys.CreateUser()
 	if err != nil {
 		return nil, fmt.Errorf("create key of the journal's user: %w", err)
@@ -48,16 +48,7 @@ func configureSystemUsers(options *server.Options) (nkeys.KeyPair, error) {
 	options.SystemAccount = system.Name
 	options.Nkeys = []*server.NkeyUser{{Nkey: nodeID}, {Nkey: keyID, Account: system}}
 	options.NoAuthUser = nodeID
-	return key, nil
-}
-
-// systemAuth returns the option that authenticates a connection to the system account.
-func systemAuth(key nkeys.KeyPair) (nats.Option, error) {
-	id, err := key.PublicKey()
-	if err != nil {
-		return nil, fmt.Errorf("read key of the system user: %w", err)
-	}
-	return nats.Nkey(id, key.Sign), nil
+	return nats.Nkey(keyID, key.Sign), nil
 }
 
 // natsPeerRemoved is how long nats-server keeps a removed server's name from rejoining.
@@ -140,11 +131,7 @@ func (s *Server) MoveStream(ctx context.Context, stream string, from, to message
 
 // callSystemAPI sends one JetStream request from the system account.
 func (s *Server) callSystemAPI(ctx context.Context, subject string, request any) error {
-	auth, err := systemAuth(s.system)
-	if err != nil {
-		return err
-	}
-	conn, err := s.Connect("system", zap.NewNop(), auth)
+	conn, err := s.Connect("system", zap.NewNop(), s.system)
 	if err != nil {
 		return err
 	}

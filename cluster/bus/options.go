@@ -193,8 +193,7 @@ func isLoopback(address string) bool {
 		// separately.
 		return true
 	}
-	ip := net.ParseIP(host)
-	return host == "localhost" || (ip != nil && ip.IsLoopback())
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }
 
 // peerIDs returns the sorted IDs of the peers, excluding self.

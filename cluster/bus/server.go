@@ -15,7 +15,6 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nkeys"
 	"go.uber.org/zap"
 
 	"kagami/cluster"
@@ -86,7 +85,7 @@ type Server struct {
 	opts         ServerOptions
 	nats         guard.Server  // see natsServer; nil with an external cluster
 	external     []nats.Option // connection options for the external cluster
-	system       nkeys.KeyPair // authenticates to the NATS system account; nil on a single node
+	system       nats.Option   // authenticates to the NATS system account; nil on a single node
 	stoppedSince time.Time     // when JetStream was first seen stopped
 	writeFailed  atomic.Bool   // JetStream has given up a store or a Raft group after an error
 }
@@ -112,9 +111,9 @@ func openServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	var key nkeys.KeyPair
+	var system nats.Option
 	if o.Cluster != nil {
-		if key, err = configureSystemUsers(options); err != nil {
+		if system, err = configureSystemUsers(options); err != nil {
 			return nil, err
 		}
 		setRejoinDelay()
@@ -123,7 +122,7 @@ func openServer(ctx context.Context, o ServerOptions) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.system = key
+	s.system = system
 	return s.start(ctx)
 }
 
