@@ -8,6 +8,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"go.uber.org/zap"
+
+	"kagami/cluster/bus/guard"
 )
 
 // restartFreeBytesMin is the free disk space needed to restart JetStream. With less, JetStream
@@ -29,7 +31,7 @@ func (s *Server) CheckJetStream() error {
 	}
 	if natsServer(s).JetStreamEnabled() && !s.writeFailed.Load() {
 		s.stoppedSince = time.Time{}
-		s.raftGroups()
+		guard.RaftGroups(s.nats)
 		_, err := natsServer(s).Jsz(&server.JSzOptions{Accounts: true, Streams: true})
 		return err
 	}

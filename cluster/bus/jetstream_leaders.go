@@ -1,13 +1,13 @@
 package bus
 
 import (
-	"maps"
 	"reflect"
 	"time"
 	"unsafe"
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"kagami/cluster/bus/guard"
 	"kagami/messages"
 )
 
@@ -33,7 +33,7 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 	for _, id := range unfit {
 		isUnfit[PeerID(id)] = true
 	}
-	for name, group := range s.raftGroups() {
+	for name, group := range guard.RaftGroups(s.nats) {
 		fit := group.Size
 		for id := range isUnfit {
 			if _, member := group.Peers[id]; member || id == group.ID {
@@ -49,13 +49,4 @@ func (s *Server) ReplaceLeaders(unfit []messages.NodeID) {
 			natsResetElection(reflect.ValueOf(node).UnsafePointer(), time.Millisecond)
 		}
 	}
-}
-
-// raftGroups returns the state of the embedded server's Raft groups by name.
-func (s *Server) raftGroups() map[string]server.RaftzGroup {
-	groups := map[string]server.RaftzGroup{}
-	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
-		maps.Copy(groups, (*natsServer(s).Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
-	}
-	return groups
 }

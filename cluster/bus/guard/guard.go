@@ -20,6 +20,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"maps"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -149,6 +150,15 @@ type Server interface {
 	Raftz(*server.RaftzOptions) *server.RaftzStatus
 }
 
+// RaftGroups returns the state of a server's Raft groups by name.
+func RaftGroups(srv Server) map[string]server.RaftzGroup {
+	groups := map[string]server.RaftzGroup{}
+	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
+		maps.Copy(groups, (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account])
+	}
+	return groups
+}
+
 // Start keeps the progress file up to date until Close. srv is nil if NATS is external.
 func (g *Guard) Start(ctx context.Context, srv Server) {
 	ctx, g.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -242,22 +252,20 @@ func (g *Guard) observeGroups(srv Server) {
 	running := map[string]bool{}
 	logs := map[string]Log{}
 	catchingUp := false
-	for _, account := range []string{server.DEFAULT_SYSTEM_ACCOUNT, server.DEFAULT_GLOBAL_ACCOUNT} {
-		for name, now := range (*srv.Raftz(&server.RaftzOptions{AccountFilter: account}))[account] {
-			p := g.progress.Groups[name]
-			if p.Stream == "" && name != metaGroup {
-				p.Stream, _ = readStoreMeta(g.groupDir(name))
-			}
-			p.Size = now.Size
-			p.Term = now.Term
-			p.Vote = now.Vote
-			p.Commit = max(p.Commit, min(now.Committed, now.PIndex))
-			g.progress.Groups[name] = p
-			running[name] = true
-			catchingUp = catchingUp || !now.EverHadLeader || now.CatchingUp || now.Paused
-			if p.Stream != "" || name == metaGroup {
-				logs[name] = describeLog(p.Stream, now)
-			}
+	for name, now := range RaftGroups(srv) {
+		p := g.progress.Groups[name]
+		if p.Stream == "" && name != metaGroup {
+			p.Stream, _ = readStoreMeta(g.groupDir(name))
+		}
+		p.Size = now.Size
+		p.Term = now.Term
+		p.Vote = now.Vote
+		p.Commit = max(p.Commit, min(now.Committed, now.PIndex))
+		g.progress.Groups[name] = p
+		running[name] = true
+		catchingUp = catchingUp || !now.EverHadLeader || now.CatchingUp || now.Paused
+		if p.Stream != "" || name == metaGroup {
+			logs[name] = describeLog(p.Stream, now)
 		}
 	}
 	g.recordLogs(logs)
