@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -170,14 +171,7 @@ func (s *Store) putNotice(n Notice) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.notices[n.fileName()] = n
-	s.signalNotices()
-}
-
-func (s *Store) signalNotices() {
-	select {
-	case s.noticed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(s.noticed)
 }
 
 // Noticed returns a channel that receives a value when [Store.Notices] may have a new result.

@@ -22,15 +22,7 @@ func (m *manifest) awaitsCopy() bool {
 
 // AwaitingCopy returns the partitions for which [Store.ObserveCopy] must be called.
 func (s *Store) AwaitingCopy() map[messages.PartitionKey]bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.entries {
-		if m.awaitsCopy() {
-			keys[m.Key] = true
-		}
-	}
-	return keys
+	return s.partitionsWith((*manifest).awaitsCopy)
 }
 
 // ObserveCopy durably marks a partition's entries as redundant once mirroring has brought their records back. After a

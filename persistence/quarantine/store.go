@@ -239,6 +239,15 @@ func (s *Store) entriesOf(key messages.PartitionKey, match func(*manifest) bool)
 	return oldestFirst(out)
 }
 
+// partitionsWith returns the partitions that have an entry for which match is true.
+func (s *Store) partitionsWith(match func(*manifest) bool) map[messages.PartitionKey]bool {
+	keys := map[messages.PartitionKey]bool{}
+	for _, m := range s.matchingEntries(match) {
+		keys[m.Key] = true
+	}
+	return keys
+}
+
 func oldestFirst(entries []manifest) []manifest {
 	slices.SortFunc(entries, func(a, b manifest) int { return cmp.Or(a.Time.Compare(b.Time), cmp.Compare(a.ID, b.ID)) })
 	return entries

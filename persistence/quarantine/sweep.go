@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
 )
@@ -121,7 +122,7 @@ func (s *Store) deleteLocked(id string) error {
 	s.noteChangeLocked(s.entries[id])
 	s.completeFrom = s.version
 	delete(s.entries, id)
-	s.signalNotices()
+	wakeup.Send(s.noticed)
 	return nil
 }
 

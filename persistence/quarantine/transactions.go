@@ -58,11 +58,7 @@ func (m *manifest) addTransactions(log persistence.Log, from, to int64) error {
 // Undecided returns the partitions for which [Store.Resolve] must be called. These have records
 // in the quarantine whose transaction is still open in the log.
 func (s *Store) Undecided() map[messages.PartitionKey]bool {
-	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matchingEntries(func(m *manifest) bool { return m.awaitsTxnOutcome() || len(m.Reopened) > 0 }) {
-		keys[m.Key] = true
-	}
-	return keys
+	return s.partitionsWith(func(m *manifest) bool { return m.awaitsTxnOutcome() || len(m.Reopened) > 0 })
 }
 
 func (m *manifest) awaitsTxnOutcome() bool {
