@@ -108,7 +108,7 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 	env, unknown, envErr := config.FromEnvironment(os.Environ(), listeners)
 	maps.Copy(values, env)
 	maps.Copy(values, set)
-	c, err := parseConfig(values)
+	c, err := NewConfig(values)
 	c.unknown = append(c.unknown, unknown...)
 	errs := []error{err}
 	for _, key := range slices.Sorted(maps.Keys(env)) {
@@ -121,9 +121,6 @@ func LoadConfig(file string, overrides []string) (Config, error) {
 	}
 	return c, errors.Join(errs...)
 }
-
-// NewConfig validates settings. Unlike [LoadConfig], it ignores the environment.
-func NewConfig(values map[string]string) (Config, error) { return parseConfig(values) }
 
 // SetSecretsKeys replaces the keys with which the node encrypts the secrets that it stores.
 func (c *Config) SetSecretsKeys(keys *secrets.Ring) { c.secrets = keys }
@@ -158,12 +155,16 @@ func readProperties(file string) (*properties.Properties, error) {
 	return loader.LoadBytes(bytes.TrimPrefix(text, []byte("\ufeff")))
 }
 
-func parseConfig(static map[string]string) (Config, error) {
+// NewConfig validates settings. Unlike [LoadConfig], it ignores the environment.
+func NewConfig(static map[string]string) (Config, error) {
 	var errs []error
-	unknown, err := config.ValidateFile(static)
-	if err != nil {
-		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+	check := func(err error) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
+		}
 	}
+	unknown, err := config.ValidateFile(static)
+	check(err)
 	v := config.BrokerValues(nil, static)
 	s := Config{
 		static: static, unknown: unknown, limits: process.ReadLimits(), DiskSpace: process.DiskSpace,
@@ -202,13 +203,10 @@ func parseConfig(static map[string]string) (Config, error) {
 	// Validate the listeners' TLS and SASL settings now, so that all config errors are reported
 	// together. The result is discarded, because SCRAM needs the metadata, which Start opens
 	// later.
-	if _, err := (listener.Security{Static: static, Clock: clock.Wall{}, Log: zap.NewNop()}).Configure(
-		s.listeners); err != nil {
-		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
-	}
-	if s.adminSecure, err = adminTLS(static, zap.NewNop()); err != nil {
-		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
-	}
+	_, err = listener.Security{Static: static, Clock: clock.Wall{}, Log: zap.NewNop()}.Configure(s.listeners)
+	check(err)
+	s.adminSecure, err = adminTLS(static, zap.NewNop())
+	check(err)
 	s.checkAdminAddress(v, invalid)
 	if (s.adminUser == "") != (v.String(config.AdminPassword) == "") {
 		invalid(config.AdminUser, "must be used together with "+config.AdminPassword+": set both or neither")
@@ -218,12 +216,9 @@ func parseConfig(static map[string]string) (Config, error) {
 			errs = append(errs, fmt.Errorf("%w: %s: %w", ErrConfigValue, config.BootstrapScram, err))
 		}
 	}
-	if s.secrets, err = secrets.Load(v.String(config.SecretsKeyFile), os.LookupEnv); err != nil {
-		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
-	}
-	if err := s.parseCluster(v, invalid); err != nil {
-		errs = append(errs, fmt.Errorf("%w: %w", ErrConfigValue, err))
-	}
+	s.secrets, err = secrets.Load(v.String(config.SecretsKeyFile), os.LookupEnv)
+	check(err)
+	check(s.parseCluster(v, invalid))
 	return s, errors.Join(errs...)
 }
 

@@ -51,9 +51,7 @@ func (n *Node) listenerSecurity() listener.Security {
 // resolve names.
 func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
-	ip := net.ParseIP(host)
-	isLoopbackIP := ip != nil && ip.IsLoopback()
-	return err == nil && (host == "localhost" || isLoopbackIP)
+	return err == nil && (host == "localhost" || net.ParseIP(host).IsLoopback())
 }
 
 const bootstrapTimeout = time.Minute
