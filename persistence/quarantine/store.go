@@ -239,11 +239,15 @@ func (s *Store) entriesOf(key messages.PartitionKey, match func(*manifest) bool)
 	return oldestFirst(out)
 }
 
-// partitionsWith returns the partitions that have an entry for which match is true.
+// partitionsWith returns the partitions that have an entry for which match is true. match runs with s.mu held.
 func (s *Store) partitionsWith(match func(*manifest) bool) map[messages.PartitionKey]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	keys := map[messages.PartitionKey]bool{}
-	for _, m := range s.matchingEntries(match) {
-		keys[m.Key] = true
+	for _, m := range s.entries {
+		if match(m) {
+			keys[m.Key] = true
+		}
 	}
 	return keys
 }
