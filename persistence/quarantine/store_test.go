@@ -163,6 +163,15 @@ func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 	require.Equal(t, []int64{0, 3}, g.committedOffsets(id))
 }
 
+func TestEvictionSkipsAnEntryThatHasJustBeenDropped(t *testing.T) {
+	g := newFixture(t, 20)
+	id := g.keep(messages.RemovalSourceDeleted, 0, 30)
+	require.NoError(t, g.deleteLocked(id))
+	freed, err := g.shrinkEntry(id, 1)
+	require.NoError(t, err)
+	require.Zero(t, freed)
+}
+
 func TestEvictionSparesTruncatedTails(t *testing.T) {
 	g := newFixture(t, 20)
 	tail := g.keep(messages.RemovalFailback, 30, 40)

@@ -151,7 +151,10 @@ func (s *Store) evict(cause string, bytesToFree int64, reasons ...messages.Remov
 // files before it rewrites the manifest, because the disk may be too full to write anything.
 func (s *Store) shrinkEntry(id string, bytesToFree int64) (freed int64, _ error) {
 	defer s.lockEntry(id)()
-	m, _ := s.getEntry(id)
+	m, exists := s.getEntry(id)
+	if !exists { // an operator has dropped it since it was listed
+		return 0, nil
+	}
 	for ; freed < bytesToFree && len(m.Segments) > 0; m.Segments = m.Segments[1:] {
 		if err := s.opts.FS.RemoveAll(s.segmentPath(id, m.Segments[0])); err != nil {
 			return freed, err
