@@ -186,14 +186,8 @@ func (p *Proposer) compactQueue() {
 		return
 	}
 
-	kept := p.waiting[:0]
-	for _, w := range p.waiting[p.waitingHead:] {
-		if w.live {
-			kept = append(kept, w)
-		}
-	}
-	clear(p.waiting[len(kept):])
-	p.waiting = kept
+	// popWaiting has cleared the entries before the head, so they are deleted too.
+	p.waiting = slices.DeleteFunc(p.waiting, func(w waitingEntry) bool { return !w.live })
 	p.waitingHead = 0
 }
 
@@ -473,9 +467,7 @@ func (p *Proposer) dropCompleted() {
 		p.firstSent++
 	}
 	if p.sentHead > 32 && p.sentHead*2 > len(p.sent) {
-		n := copy(p.sent, p.sent[p.sentHead:])
-		clear(p.sent[n:])
-		p.sent = p.sent[:n]
+		p.sent = slices.Delete(p.sent, 0, p.sentHead)
 		p.sentHead = 0
 	}
 }
