@@ -60,29 +60,26 @@ const (
 
 var errInvalidHeartbeat = errors.New("invalid heartbeat")
 
+// flagFields returns the fields that are encoded as flags.
+func (h *Heartbeat) flagFields() map[uint64]*bool {
+	return map[uint64]*bool{
+		flagFinal:      &h.final,
+		flagLeaving:    &h.Leaving,
+		flagStarting:   &h.Starting,
+		flagRewound:    &h.Rewound,
+		flagCatchingUp: &h.CatchingUp,
+		flagYields:     &h.Yields,
+		flagStaleDNS:   &h.StaleDNS,
+	}
+}
+
 func (h *Heartbeat) encode() []byte {
 	out := make([]byte, 0, 64+8*len(h.Shards)+len(h.Extension))
 	var flags uint64
-	if h.final {
-		flags |= flagFinal
-	}
-	if h.Leaving {
-		flags |= flagLeaving
-	}
-	if h.Rewound {
-		flags |= flagRewound
-	}
-	if h.CatchingUp {
-		flags |= flagCatchingUp
-	}
-	if h.Starting {
-		flags |= flagStarting
-	}
-	if h.StaleDNS {
-		flags |= flagStaleDNS
-	}
-	if h.Yields {
-		flags |= flagYields
+	for flag, isSet := range h.flagFields() {
+		if *isSet {
+			flags |= flag
+		}
 	}
 	if h.Disk.Size > 0 {
 		flags |= flagDisk
@@ -157,10 +154,9 @@ func decodeHeartbeat(in []byte) (*Heartbeat, error) {
 	}
 	r := heartbeatReader{rest: in[1:]}
 	flags := r.readUvarint()
-	b := &Heartbeat{
-		final: flags&flagFinal != 0, Leaving: flags&flagLeaving != 0, Starting: flags&flagStarting != 0,
-		Rewound: flags&flagRewound != 0, CatchingUp: flags&flagCatchingUp != 0, Yields: flags&flagYields != 0,
-		StaleDNS: flags&flagStaleDNS != 0,
+	b := &Heartbeat{}
+	for flag, isSet := range b.flagFields() {
+		*isSet = flags&flag != 0
 	}
 	b.Node = messages.NodeID(r.readVarint())
 	copy(b.Incarnation[:], r.bytes(uint64(len(b.Incarnation))))
