@@ -271,7 +271,13 @@ func (m *Membership) IsLive(node messages.NodeID) bool {
 // is false if none was received.
 func (m *Membership) LastHeartbeat(node messages.NodeID) (heartbeat Heartbeat, age time.Duration, ok bool) {
 	if m.sub == nil {
-		return m.singleNodeHeartbeat(node)
+		// A single node sends no heartbeats, so its own is built on demand.
+		if node != m.self {
+			return Heartbeat{}, 0, false
+		}
+		heartbeat = m.payload()
+		heartbeat.Node = m.self
+		return heartbeat, 0, true
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -285,20 +291,15 @@ func (m *Membership) LastHeartbeat(node messages.NodeID) (heartbeat Heartbeat, a
 	return heartbeat, m.opts.Clock.Now().Sub(n.at), true
 }
 
-// singleNodeHeartbeat builds a heartbeat on demand, because a single node does not send any.
-func (m *Membership) singleNodeHeartbeat(node messages.NodeID) (Heartbeat, time.Duration, bool) {
-	if node != m.self {
-		return Heartbeat{}, 0, false
-	}
+// payload returns the result of the function that was passed to SetSource, if there is one.
+func (m *Membership) payload() Heartbeat {
 	m.mu.Lock()
 	source := m.source
 	m.mu.Unlock()
-	var b Heartbeat
-	if source != nil {
-		b = source()
+	if source == nil {
+		return Heartbeat{}
 	}
-	b.Node = m.self
-	return b, 0, true
+	return source()
 }
 
 // run periodically sends a heartbeat and marks nodes as dead whose heartbeats have timed out.
@@ -330,12 +331,9 @@ func elapsed(from, to time.Time) time.Duration {
 }
 
 func (m *Membership) sendHeartbeat(final bool) {
-	m.mu.Lock()
-	source := m.source
-	m.mu.Unlock()
 	var b Heartbeat
-	if source != nil && !final {
-		b = source()
+	if !final {
+		b = m.payload()
 	}
 	b.Node = m.self
 	b.Incarnation = m.opts.Incarnation
