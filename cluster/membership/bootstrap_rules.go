@@ -96,10 +96,7 @@ func decideBootstrap(v bootstrapView) (bootstrapDecision, error) {
 				v.self.Node, v.self.describeRequiredID(), id, peer.describeRequiredID(), ErrForeignCluster)
 		}
 	}
-	missing := slices.DeleteFunc(slices.Clone(v.peers), func(id messages.NodeID) bool {
-		_, ok := v.statuses[id]
-		return ok
-	})
+	missing := messages.NodesExcept(v.peers, slices.Collect(maps.Keys(v.statuses)))
 	switch {
 	case !v.streamKnown && len(missing) > 0:
 		return bootstrapDecision{
