@@ -40,11 +40,8 @@ func (e partitionEpochs) sorted() []partition {
 func (e partitionEpochs) toRecord() []groups.TopicPartitions {
 	var out []groups.TopicPartitions
 	for _, p := range e.sorted() {
-		if n := len(out); n == 0 || out[n-1].Topic != p.topic {
-			out = append(out, groups.TopicPartitions{Topic: p.topic})
-		}
+		out = appendPartition(out, p)
 		last := &out[len(out)-1]
-		last.Partitions = append(last.Partitions, p.number)
 		last.Epochs = append(last.Epochs, e[p])
 	}
 	return out
@@ -72,13 +69,19 @@ func newPartitionEpochs(partitions []groups.TopicPartitions, epoch int32) partit
 func topicPartitions(sorted []partition) []groups.TopicPartitions {
 	out := []groups.TopicPartitions{}
 	for _, p := range sorted {
-		if n := len(out); n == 0 || out[n-1].Topic != p.topic {
-			out = append(out, groups.TopicPartitions{Topic: p.topic})
-		}
-		last := &out[len(out)-1]
-		last.Partitions = append(last.Partitions, p.number)
+		out = appendPartition(out, p)
 	}
 	return out
+}
+
+// appendPartition adds p to the last topic of the list, or as a new topic if that is another one.
+func appendPartition(list []groups.TopicPartitions, p partition) []groups.TopicPartitions {
+	if n := len(list); n == 0 || list[n-1].Topic != p.topic {
+		list = append(list, groups.TopicPartitions{Topic: p.topic})
+	}
+	last := &list[len(list)-1]
+	last.Partitions = append(last.Partitions, p.number)
+	return list
 }
 
 // consumer holds the membership and assignments of a consumer-protocol group (KIP-848). Everything
@@ -133,6 +136,24 @@ func (s assignmentState) toRecord(group, member string) groups.Record {
 		Epoch: s.epoch, Previous: s.previous, State: s.stage, Assigned: s.assigned.toRecord(),
 		Revoking: s.revoking.toRecord(),
 	}}
+}
+
+// epochRecord returns the record of the group epoch. See [consumer] for hash.
+func (g *group) epochRecord(epoch int32, hash int64) groups.Record {
+	value := &groups.ConsumerGroup{Epoch: epoch, Hash: hash}
+	return groups.Record{Group: g.id, Kind: groups.KindConsumer, Consumer: value}
+}
+
+// targetEpochRecord returns the record which says that the target assignment was computed for a group epoch.
+func (g *group) targetEpochRecord(epoch int32, now int64) groups.Record {
+	value := &groups.TargetEpoch{Epoch: epoch, Millis: now}
+	return groups.Record{Group: g.id, Kind: groups.KindTargetEpoch, TargetEpoch: value}
+}
+
+// targetRecord returns the record of a member's sorted target assignment.
+func (g *group) targetRecord(member string, target []partition) groups.Record {
+	value := &groups.Target{Partitions: topicPartitions(target)}
+	return groups.Record{Group: g.id, Member: member, Kind: groups.KindTarget, Target: value}
 }
 
 // consumerMember is a member of a consumer-protocol group. Deadlines are in Unix milliseconds.

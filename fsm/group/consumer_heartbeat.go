@@ -252,11 +252,7 @@ func (c *Core) reconcileMember(
 		hash := c.topicsHash(con)
 		con.topicsVersion = c.topics.Version()
 		if changed || hash != con.hash {
-			c.applyAndQueue(g, groups.Record{
-				Group:    g.id,
-				Kind:     groups.KindConsumer,
-				Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: hash},
-			})
+			c.applyAndQueue(g, g.epochRecord(con.epoch+1, hash))
 		}
 	}
 	// The group's first member does not wait for the assignment interval.
@@ -299,19 +295,10 @@ func (c *Core) updateTarget(now int64, g *group) {
 	for i, target := range s.assign(con.preferredAssignor(c.config.Assignors)) {
 		id := members[i].id
 		if previous, ok := con.targets[id]; !ok || !slices.Equal(previous, target) {
-			c.applyAndQueue(g, groups.Record{
-				Group:  g.id,
-				Member: id,
-				Kind:   groups.KindTarget,
-				Target: &groups.Target{Partitions: topicPartitions(target)},
-			})
+			c.applyAndQueue(g, g.targetRecord(id, target))
 		}
 	}
-	c.applyAndQueue(g, groups.Record{
-		Group:       g.id,
-		Kind:        groups.KindTargetEpoch,
-		TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now},
-	})
+	c.applyAndQueue(g, g.targetEpochRecord(con.epoch, now))
 }
 
 // applyAndQueue applies records in memory and queues them for the next flushRecords. Applying them

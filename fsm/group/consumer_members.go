@@ -51,19 +51,11 @@ func (c *Core) removeMembers(now int64, g *group, gone ...*consumerMember) {
 		return
 	}
 	c.dropUnusedRegexes(g)
-	c.applyAndQueue(g, groups.Record{
-		Group:    g.id,
-		Kind:     groups.KindConsumer,
-		Consumer: &groups.ConsumerGroup{Epoch: con.epoch + 1, Hash: c.topicsHash(con)},
-	})
+	c.applyAndQueue(g, g.epochRecord(con.epoch+1, c.topicsHash(con)))
 	// A member's heartbeat normally brings the target assignment's epoch up to the group epoch. No
 	// member is left, so do that here.
 	if len(con.members) == 0 {
-		c.applyAndQueue(g, groups.Record{
-			Group:       g.id,
-			Kind:        groups.KindTargetEpoch,
-			TargetEpoch: &groups.TargetEpoch{Epoch: con.epoch, Millis: now},
-		})
+		c.applyAndQueue(g, g.targetEpochRecord(con.epoch, now))
 	}
 }
 
@@ -99,12 +91,7 @@ func (c *Core) replaceMember(g *group, previous *consumerMember, id string) *con
 	c.applyAndQueue(g, memberTombstones(g.id, previous.id)...)
 	c.applyAndQueue(g,
 		groups.Record{Group: g.id, Member: id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
-		groups.Record{
-			Group:  g.id,
-			Member: id,
-			Kind:   groups.KindTarget,
-			Target: &groups.Target{Partitions: topicPartitions(target)},
-		},
+		g.targetRecord(id, target),
 		s.toRecord(g.id, id))
 	return con.members[id]
 }

@@ -131,26 +131,11 @@ func (c *Core) upgradeToConsumerProtocol(now int64, g *group) {
 		}
 		c.applyAndQueue(g,
 			groups.Record{Group: g.id, Member: m.id, Kind: groups.KindConsumerMember, ConsumerMember: &info},
-			groups.Record{
-				Group:  g.id,
-				Member: m.id,
-				Kind:   groups.KindTarget,
-				Target: &groups.Target{Partitions: topicPartitions(s.assigned.sorted())},
-			},
+			g.targetRecord(m.id, s.assigned.sorted()),
 			s.toRecord(g.id, m.id))
 		con.members[m.id].expires = c.wakeBy(now + m.sessionTimeout)
 	}
-	c.applyAndQueue(g,
-		groups.Record{
-			Group:       g.id,
-			Kind:        groups.KindTargetEpoch,
-			TargetEpoch: &groups.TargetEpoch{Epoch: generation, Millis: now},
-		},
-		groups.Record{
-			Group:    g.id,
-			Kind:     groups.KindConsumer,
-			Consumer: &groups.ConsumerGroup{Epoch: generation, Hash: c.topicsHash(con)},
-		})
+	c.applyAndQueue(g, g.targetEpochRecord(generation, now), g.epochRecord(generation, c.topicsHash(con)))
 }
 
 // decodeAssignments returns each member's partitions. If the leader assigned a partition twice,

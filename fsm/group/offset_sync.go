@@ -95,7 +95,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 		}
 		if p.Offset == messages.NoOffset {
 			if current != nil && (!current.Mirrored || final) {
-				records = append(records, g.tombstone(at))
+				records = append(records, offsetRecord(g.id, at, nil))
 			}
 			continue
 		}
@@ -115,13 +115,7 @@ func (c *Core) syncOffsets(now int64, t Ticket, r groups.Follow) {
 			ExpireMillis: -1,
 			Mirrored:     true,
 		}
-		records = append(records, groups.Record{
-			Group:     r.Group,
-			Kind:      groups.KindOffset,
-			Topic:     p.Topic,
-			Partition: p.Partition,
-			Offset:    o,
-		})
+		records = append(records, offsetRecord(r.Group, at, o))
 	}
 	if len(records) == 0 {
 		c.reply(t, out)
@@ -214,14 +208,7 @@ func (c *Core) clampOffsets(t Ticket, r groups.Clamp) {
 			o = new(*o)
 			o.LeaderEpoch = messages.NoEpoch
 		}
-		w.records = append(w.records, groups.Record{
-			Group:     id,
-			Kind:      groups.KindOffset,
-			Topic:     r.Topic,
-			Partition: r.Partition,
-			Offset:    o,
-			Tombstone: o == nil,
-		})
+		w.records = append(w.records, offsetRecord(id, at, o))
 		w.groups = append(w.groups, c.getOrCreate(id))
 	}
 	c.emitWrite(w)
@@ -285,13 +272,7 @@ func (g *group) movesWithin(ranges map[offsetKey]groups.MarkerRange) (records []
 		moved := o
 		moved.Offset = m.To
 		moved.LeaderEpoch = m.LeaderEpoch
-		records = append(records, groups.Record{
-			Group:     g.id,
-			Kind:      groups.KindOffset,
-			Topic:     at.topic,
-			Partition: at.partition,
-			Offset:    &moved,
-		})
+		records = append(records, offsetRecord(g.id, at, &moved))
 	}
 	slices.SortFunc(records, func(a, b groups.Record) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))

@@ -35,13 +35,7 @@ func (c *Core) commitOffsets(now int64, t Ticket, r groups.Commit) {
 		if r.RetentionMillis >= 0 {
 			o.ExpireMillis = now + r.RetentionMillis
 		}
-		records = append(records, groups.Record{
-			Group:     r.Group,
-			Kind:      groups.KindOffset,
-			Topic:     p.Topic,
-			Partition: p.Partition,
-			Offset:    o,
-		})
+		records = append(records, offsetRecord(r.Group, offsetKey{p.Topic, p.Partition}, o))
 	}
 	if len(records) == 0 {
 		c.reply(t, out)
@@ -183,8 +177,16 @@ func (g *group) offsetKeys() []offsetKey {
 	})
 }
 
-func (g *group) tombstone(p offsetKey) groups.Record {
-	return groups.Record{Group: g.id, Kind: groups.KindOffset, Topic: p.topic, Partition: p.partition, Tombstone: true}
+// offsetRecord returns the record that stores a group's offset, or a tombstone if o is nil.
+func offsetRecord(group string, p offsetKey, o *groups.Offset) groups.Record {
+	return groups.Record{
+		Group:     group,
+		Kind:      groups.KindOffset,
+		Topic:     p.topic,
+		Partition: p.partition,
+		Offset:    o,
+		Tombstone: o == nil,
+	}
 }
 
 // deleteOffsets handles OffsetDelete. Offsets of subscribed topics cannot be deleted.
@@ -212,7 +214,7 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 			if !g.isEmpty() && (reads || !known) {
 				err = fmt.Errorf("%w: %q", messages.ErrGroupSubscribed, topic.Topic)
 			} else if ok {
-				records = append(records, g.tombstone(p))
+				records = append(records, offsetRecord(g.id, p, nil))
 			}
 			out.Positions = append(out.Positions, err)
 		}
@@ -247,7 +249,7 @@ func (c *Core) deleteGroup(t Ticket, r groups.Delete) {
 func (c *Core) writeTombstones(g *group, gone []offsetKey, then func(now int64)) {
 	var records []groups.Record
 	for _, p := range gone {
-		records = append(records, g.tombstone(p))
+		records = append(records, offsetRecord(g.id, p, nil))
 	}
 	if g.isEmpty() && len(gone) >= len(g.offsets) {
 		if g.stored {

@@ -205,7 +205,8 @@ func (c *Core) assignShares(g *group) {
 			s.uninitialized = append(s.uninitialized, missing)
 		}
 		for i := 0; len(ready) > 0 && i < max(len(ready), len(members)); i++ {
-			members[turn%len(members)].assign(id, ready[i%len(ready)])
+			m := members[turn%len(members)]
+			m.target = appendPartition(m.target, partition{id, ready[i%len(ready)]})
 			turn++
 		}
 	}
@@ -223,14 +224,6 @@ func (c *Core) assignShares(g *group) {
 	}
 	s.changed = false
 	s.topicsVersion = c.topics.Version()
-}
-
-func (m *shareMember) assign(topic messages.TopicID, partition int32) {
-	if n := len(m.target); n == 0 || m.target[n-1].Topic != topic {
-		m.target = append(m.target, groups.TopicPartitions{Topic: topic})
-	}
-	last := &m.target[len(m.target)-1]
-	last.Partitions = append(last.Partitions, partition)
 }
 
 // tickShare removes the members whose sessions have expired.
