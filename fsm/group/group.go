@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"kagami/messages/groups"
+	"kagami/messages/wire"
 )
 
 // State is the state of a classic group.
@@ -266,20 +267,19 @@ func (g *group) selectProtocol() string {
 	return best
 }
 
-// subscribed reports whether any member subscribes to a topic. known is false if a member's
-// subscription cannot be decoded.
-func (g *group) subscribed(topic string, topics func([]byte) ([]string, bool)) (yes, known bool) {
+// subscribesTo reports whether any member subscribes to a topic. A subscription that cannot be
+// decoded is assumed to include the topic.
+func (g *group) subscribesTo(topic string) bool {
+	if g.isEmpty() {
+		return false
+	}
 	if g.consumer != nil {
-		return g.consumer.subscribesTo(topic), true
+		return g.consumer.subscribesTo(topic)
 	}
 	for _, m := range g.members {
-		names, ok := topics(m.metadata(g.protocol))
-		if !ok {
-			return false, false
-		}
-		if slices.Contains(names, topic) {
-			yes = true
+		if names, ok := wire.SubscribedTopics(m.metadata(g.protocol)); !ok || slices.Contains(names, topic) {
+			return true
 		}
 	}
-	return yes, true
+	return false
 }

@@ -8,7 +8,6 @@ import (
 
 	"kagami/messages"
 	"kagami/messages/groups"
-	"kagami/messages/wire"
 )
 
 // commitOffsets handles OffsetCommit and TxnOffsetCommit. It responds once the offsets are stored.
@@ -206,12 +205,12 @@ func (c *Core) deleteOffsets(t Ticket, r groups.DeleteOffsets) {
 		if len(topic.Partitions) == 0 {
 			continue // each topic costs a pass over all subscriptions
 		}
-		reads, known := g.subscribed(topic.Topic, wire.SubscribedTopics)
+		isSubscribed := g.subscribesTo(topic.Topic)
 		for _, n := range topic.Partitions {
 			var err error
 			p := offsetKey{topic.Topic, n}
 			_, ok := g.offsets[p]
-			if !g.isEmpty() && (reads || !known) {
+			if isSubscribed {
 				err = fmt.Errorf("%w: %q", messages.ErrGroupSubscribed, topic.Topic)
 			} else if ok {
 				records = append(records, offsetRecord(g.id, p, nil))
@@ -321,16 +320,6 @@ func (c *Core) offsetExpired(now int64, g *group, p offsetKey) bool {
 		return false
 	}
 	return now-from >= c.config.Retention
-}
-
-// subscribesTo reports whether any member subscribes to a topic. A subscription that cannot be
-// decoded is assumed to include the topic.
-func (g *group) subscribesTo(topic string) bool {
-	if g.isEmpty() {
-		return false
-	}
-	yes, known := g.subscribed(topic, wire.SubscribedTopics)
-	return yes || !known
 }
 
 // TopicsGone deletes the offsets of topics that no longer exist.
