@@ -172,19 +172,29 @@ func (c *Core) joinKnownMember(now int64, g *group, t Ticket, r groups.Join) {
 // findMember returns the member with the given ID. If instance is set, findMember fails unless that
 // group.instance.id belongs to the member.
 func (g *group) findMember(id, instance string) (*member, error) {
-	if instance != "" {
-		switch known, ok := g.statics[instance]; {
-		case !ok:
-			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, instance)
-		case known != id:
-			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q",
-				messages.ErrFencedInstance, instance)
-		}
+	if err := checkInstance(g.statics, id, instance); err != nil {
+		return nil, err
 	}
 	if m := g.members[id]; m != nil {
 		return m, nil
 	}
 	return nil, messages.ErrUnknownMember
+}
+
+// checkInstance fails if instance is set and statics does not map it to the member ID.
+func checkInstance(statics map[string]string, id, instance string) error {
+	switch known, ok := statics[instance]; {
+	case instance == "":
+	case !ok:
+		return fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, instance)
+	case known != id:
+		return fencedInstanceError(instance)
+	}
+	return nil
+}
+
+func fencedInstanceError(instance string) error {
+	return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, instance)
 }
 
 func (g *group) joinResponse(m *member) *groups.Joined {
@@ -222,7 +232,7 @@ func (c *Core) replyToSync(m *member, a *groups.Synced) {
 func (c *Core) replaceStaticMember(now int64, g *group, t Ticket, old, id string, r groups.Join) {
 	leader := g.leader
 	previous := g.members[old]
-	fenced := fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, r.Instance)
+	fenced := fencedInstanceError(r.Instance)
 	c.replyToJoin(previous, &groups.Joined{Err: fenced, Generation: -1, Member: old})
 	c.replyToSync(previous, &groups.Synced{Err: fenced})
 	m := *previous

@@ -98,24 +98,17 @@ func (con *consumer) joiningMember(r groups.Join, uniqueID string) (*consumerMem
 	case r.Member == "":
 		return m, r.Instance + "-" + uniqueID, nil
 	case m.id != r.Member:
-		return nil, "", fmt.Errorf("%w: another member now owns group.instance.id %q",
-			messages.ErrFencedInstance, r.Instance)
+		return nil, "", fencedInstanceError(r.Instance)
 	}
 	return m, m.id, nil
 }
 
 // classicSender returns the classic member that sent a request, after checking its generation.
 func (con *consumer) classicSender(w groups.Sender) (*consumerMember, error) {
-	m := con.members[w.Member]
-	if w.Instance != "" {
-		switch known, ok := con.statics[w.Instance]; {
-		case !ok:
-			return nil, fmt.Errorf("%w: no member with group.instance.id %q", messages.ErrUnknownMember, w.Instance)
-		case known != w.Member:
-			return nil, fmt.Errorf("%w: another member now owns group.instance.id %q",
-				messages.ErrFencedInstance, w.Instance)
-		}
+	if err := checkInstance(con.statics, w.Member, w.Instance); err != nil {
+		return nil, err
 	}
+	m := con.members[w.Member]
 	switch {
 	case m == nil || !m.usesClassicProtocol():
 		return nil, messages.ErrUnknownMember
@@ -214,8 +207,7 @@ func (c *Core) leaveConsumerGroup(now int64, t Ticket, g *group, r groups.Leave)
 		case m == nil || slices.Contains(gone, m):
 			out.Members[i] = messages.ErrUnknownMember
 		case l.Member != "" && l.Instance != "" && con.statics[l.Instance] != m.id:
-			out.Members[i] = fmt.Errorf("%w: another member now owns group.instance.id %q",
-				messages.ErrFencedInstance, l.Instance)
+			out.Members[i] = fencedInstanceError(l.Instance)
 		default:
 			gone = append(gone, m)
 		}

@@ -181,7 +181,7 @@ func (c *Core) validateConsumerCommit(con *consumer, r groups.Commit) error {
 	case m == nil:
 		return fmt.Errorf("%w: group %q has no member %q", messages.ErrUnknownMember, w.Group, w.Member)
 	case w.Instance != "" && m.info.Instance != "" && con.statics[w.Instance] != m.id:
-		return fmt.Errorf("%w: another member now owns group.instance.id %q", messages.ErrFencedInstance, w.Instance)
+		return fencedInstanceError(w.Instance)
 	case r.PreMemberEpoch && !m.usesClassicProtocol():
 		return fmt.Errorf("%w: the consumer protocol requires OffsetCommit version 9 or later",
 			messages.ErrUnsupportedVersion)
