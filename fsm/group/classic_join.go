@@ -110,9 +110,6 @@ func (c *Core) addMember(now int64, g *group, t Ticket, id string, r groups.Join
 	if len(g.members) == 0 {
 		g.protocolType = r.ProtocolType
 	}
-	if g.leader == "" || g.members[g.leader] == nil {
-		g.leader = id
-	}
 	g.members[id] = m
 	if m.instance != "" {
 		g.statics[m.instance] = id
@@ -153,15 +150,12 @@ func (c *Core) joinKnownMember(now int64, g *group, t Ticket, r groups.Join) {
 	}
 	same := sameProtocols(m.protocols, r.Protocols)
 	switch {
-	case g.state == PreparingRebalance:
-		c.awaitJoin(now, g, m, t, r)
-		c.maybeCompleteJoin(now, g)
 	case g.state == CompletingRebalance && same, g.state == Stable && same && m.id != g.leader:
 		// The member sent the same JoinGroup again, probably because it missed the response. Repeat
 		// the response without a rebalance.
 		c.renewSession(now, m)
 		c.reply(t, g.joinResponse(m))
-	case g.state == CompletingRebalance, g.state == Stable:
+	case g.state == PreparingRebalance, g.state == CompletingRebalance, g.state == Stable:
 		c.awaitJoin(now, g, m, t, r)
 		c.prepareRebalance(now, g)
 	default:
@@ -244,21 +238,18 @@ func (c *Core) replaceStaticMember(now int64, g *group, t Ticket, old, id string
 		g.leader = id
 	}
 	c.awaitJoin(now, g, &m, t, r)
-	switch {
-	case g.state == PreparingRebalance:
-		c.maybeCompleteJoin(now, g)
-	case g.state == Stable && g.selectProtocol() == g.protocol:
-		generation := g.generation
-		c.emitWrite(write{records: []groups.Record{g.toRecord(nil)}, groups: []*group{g}, then: func(now int64) {
-			if g.state != Stable || g.generation != generation || m.join != t {
-				return // A rebalance began or the member left during the write.
-			}
-			c.replyToJoin(&m, g.staticRejoinResponse(&m, leader, r.SupportsSkipAssignment))
-			c.renewSession(now, &m)
-		}})
-	default:
+	if g.state != Stable || g.selectProtocol() != g.protocol {
 		c.prepareRebalance(now, g)
+		return
 	}
+	generation := g.generation
+	c.emitWrite(write{records: []groups.Record{g.toRecord(nil)}, groups: []*group{g}, then: func(now int64) {
+		if g.state != Stable || g.generation != generation || m.join != t {
+			return // A rebalance began or the member left during the write.
+		}
+		c.replyToJoin(&m, g.staticRejoinResponse(&m, leader, r.SupportsSkipAssignment))
+		c.renewSession(now, &m)
+	}})
 }
 
 // staticRejoinResponse returns the JoinGroup response for a static member that rejoins without a
@@ -275,7 +266,8 @@ func (g *group) staticRejoinResponse(m *member, leaderBefore string, maySkip boo
 	return out
 }
 
-// prepareRebalance moves the group to PreparingRebalance, unless it is already there.
+// prepareRebalance moves the group to PreparingRebalance, unless it is already there, and starts the next generation if
+// all members have rejoined.
 func (c *Core) prepareRebalance(now int64, g *group) {
 	switch g.state {
 	case PreparingRebalance:

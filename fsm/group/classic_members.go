@@ -180,10 +180,8 @@ func (c *Core) removeClassicMember(g *group, m *member) {
 // rebalanceAfterLeave starts or completes a rebalance after members were removed.
 func (c *Core) rebalanceAfterLeave(now int64, g *group) {
 	switch g.state {
-	case Stable, CompletingRebalance:
+	case PreparingRebalance, CompletingRebalance, Stable:
 		c.prepareRebalance(now, g)
-	case PreparingRebalance:
-		c.maybeCompleteJoin(now, g)
 	case Empty, Dead:
 		c.removeIfUnused(g)
 	}

@@ -56,22 +56,17 @@ func (c *Core) validateCommit(now int64, r groups.Commit) error {
 	}
 	g := c.groups[r.Group]
 	w := r.Sender
-	if g != nil && g.consumer != nil {
-		isAnonymous := w.Generation < 0 && w.Member == "" && w.Instance == ""
-		if r.Txn != nil && isAnonymous {
-			return nil // Producers older than KIP-447 send no member information.
-		}
-		return c.validateConsumerCommit(g.consumer, r)
-	}
 	anonymous := w.Generation < 0 && w.Member == "" && w.Instance == ""
 	switch {
+	case anonymous && r.Txn != nil: // Producers older than KIP-447 send no member information.
+		return nil
 	case g == nil && w.Generation < 0:
 		return nil
 	case g == nil:
 		return fmt.Errorf("%w: %d: %w", messages.ErrIllegalGeneration, w.Generation, groups.ErrNoSuchGroup)
+	case g.consumer != nil:
+		return c.validateConsumerCommit(g.consumer, r)
 	case g.state == Empty && w.Generation < 0:
-		return nil
-	case anonymous && r.Txn != nil: // Producers older than KIP-447 send no member information.
 		return nil
 	case anonymous:
 		return fmt.Errorf("%w: group %q is active, so only its members can commit", messages.ErrUnknownMember, g.id)
@@ -107,22 +102,18 @@ func (c *Core) handleOffsetFetch(r groups.Fetch) *groups.Fetched {
 // fetchOffsets builds an OffsetFetch response. g may be nil.
 func (g *group) fetchOffsets(r groups.Fetch) *groups.Fetched {
 	out := &groups.Fetched{}
+	if g == nil {
+		g = &group{}
+	}
 	if r.All {
-		if g != nil {
-			for _, p := range g.offsetKeys() {
-				out.Positions = append(out.Positions, g.committedPosition(p, r.RequireStable))
-			}
+		for _, p := range g.offsetKeys() {
+			out.Positions = append(out.Positions, g.committedPosition(p, r.RequireStable))
 		}
 		return out
 	}
 	for _, t := range r.Topics {
 		for _, n := range t.Partitions {
-			p := offsetKey{t.Topic, n}
-			if g == nil {
-				out.Positions = append(out.Positions, noOffset(p))
-			} else {
-				out.Positions = append(out.Positions, g.committedPosition(p, r.RequireStable))
-			}
+			out.Positions = append(out.Positions, g.committedPosition(offsetKey{t.Topic, n}, r.RequireStable))
 		}
 	}
 	return out

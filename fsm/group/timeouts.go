@@ -1,5 +1,7 @@
 package group
 
+import "maps"
+
 // Tick handles expired session and rebalance timeouts. Call it at or after [Core.Wake].
 func (c *Core) Tick(now int64) Effects {
 	c.wake = noWake
@@ -22,11 +24,7 @@ func (c *Core) Tick(now int64) Effects {
 
 func (c *Core) tickClassic(now int64, g *group) {
 	lost := false
-	for _, id := range sortedKeys(g.pending) {
-		if g.pending[id] <= now {
-			delete(g.pending, id)
-		}
-	}
+	maps.DeleteFunc(g.pending, func(_ string, expires int64) bool { return expires <= now })
 	for _, m := range g.sortedMembers() {
 		switch {
 		case m.expires > now:
