@@ -33,7 +33,7 @@ func (c *Core) handleEndTxn(now int64, ticket Ticket, r txns.End) {
 	case done:
 		c.reply(ticket, &txns.Ended{Producer: t.Producer})
 	default:
-		c.prepareEnd(now, t, r.Commit, r.Version, idWaiter{ticket: ticket, req: r}, func(next txns.State) {
+		c.prepareEnd(now, t, t.State, r.Commit, r.Version, idWaiter{ticket: ticket, req: r}, func(next txns.State) {
 			p := next.Producer
 			if next.NextID != txns.NoProducer {
 				p = txns.Producer{ID: next.NextID}
@@ -127,21 +127,17 @@ func (t *txn) invalidStateError(r txns.End) error {
 func (c *Core) abortAndFence(now int64, t *txn, w idWaiter) bool {
 	fence := t.State
 	if !t.Version.Bumps() && fence.Epoch < 1<<15-1 {
-		// Bump the epoch to fence the producer. With transaction.version 2, prepareEndFrom bumps it
+		// Bump the epoch to fence the producer. With transaction.version 2, prepareEnd bumps it
 		// instead.
 		fence.Epoch++
 	}
-	return c.prepareEndFrom(now, t, fence, false, t.Version, w, nil)
+	return c.prepareEnd(now, t, fence, false, t.Version, w, nil)
 }
 
-func (c *Core) prepareEnd(now int64, t *txn, commit bool, v txns.Version, w idWaiter, then func(next txns.State)) {
-	c.prepareEndFrom(now, t, t.State, commit, v, w, then)
-}
-
-// prepareEndFrom stores next with the status PrepareCommit or PrepareAbort, and then requests the
+// prepareEnd stores next with the status PrepareCommit or PrepareAbort, and then requests the
 // transaction markers. If the producer's epochs are exhausted and no new producer ID is available
 // yet, it queues w for a retry and returns false.
-func (c *Core) prepareEndFrom(
+func (c *Core) prepareEnd(
 	now int64, t *txn, next txns.State, commit bool, v txns.Version, w idWaiter, then func(next txns.State),
 ) bool {
 	if next.Status != txns.Ongoing { // This is the abort of an empty transaction.

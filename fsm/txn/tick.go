@@ -18,10 +18,7 @@ func (t *txn) deadline() int64 { return t.StartedMillis + int64(t.TimeoutMillis)
 func (c *Core) Tick(now int64) Effects {
 	c.wake = noWake
 	for _, id := range slices.Sorted(maps.Keys(c.ids)) {
-		t := c.ids[id]
-		if t.Status == txns.Ongoing {
-			c.abortIfTimedOut(now, t)
-		}
+		c.abortIfTimedOut(now, c.ids[id])
 	}
 	return c.takeEffects()
 }
