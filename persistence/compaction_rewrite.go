@@ -242,7 +242,7 @@ func (w *cleanWriter) syncCleanedFiles(pass *compact.Pass) error {
 	}
 	for _, ix := range s.indexes() {
 		name := w.path(ix.cf.suffix)
-		if err := writeFile(c.files.fs, name, true, withBytes(ix.pending)); err != nil {
+		if err := WriteFile(c.files.fs, name, ix.pending); err != nil {
 			return storageError("write", name, err)
 		}
 	}

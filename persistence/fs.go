@@ -221,6 +221,11 @@ func writeFileAtomic(fsys FS, name string, data []byte, sync bool) error {
 	return syncDir(fsys, filepath.Dir(name))
 }
 
+// WriteFile creates or empties a file, writes data to it and syncs it. It does not sync the directory.
+func WriteFile(fsys FS, name string, data []byte) error {
+	return writeFile(fsys, name, true, withBytes(data))
+}
+
 // writeFile creates or empties a file, and has fill write its content.
 func writeFile(fsys FS, name string, sync bool, fill func(io.Writer) error) error {
 	f, err := fsys.OpenFile(name, true)

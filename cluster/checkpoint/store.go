@@ -404,7 +404,7 @@ func (c *Store) rewriteLocked(live map[messages.PartitionKey]Record) error {
 		b = appendRecord(b, kindPut, cp)
 	}
 	tmp := c.path + ".tmp"
-	if err := c.writeFile(tmp, b); err != nil {
+	if err := persistence.WriteFile(c.fs, tmp, b); err != nil {
 		return fmt.Errorf("write checkpoint file %s: %w: %w", tmp, errNotReplaced, err)
 	}
 	if err := c.fs.Rename(tmp, c.path); err != nil {
@@ -414,20 +414,6 @@ func (c *Store) rewriteLocked(live map[messages.PartitionKey]Record) error {
 		return fmt.Errorf("sync directory of %s: %w", c.path, err)
 	}
 	return c.reopenLocked()
-}
-
-func (c *Store) writeFile(name string, b []byte) error {
-	f, err := c.fs.OpenFile(name, true)
-	if err != nil {
-		return err
-	}
-	if err = f.Truncate(0); err == nil {
-		_, err = f.WriteAt(b, 0)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
 }
 
 func (c *Store) reopenLocked() error {
