@@ -4,7 +4,8 @@ import (
 	"sync"
 
 	"go.uber.org/zap"
-	"golang.org/x/sync/errgroup"
+
+	"kagami/internal/parallel"
 )
 
 // flushQueue holds the logs that await the next background flush.
@@ -15,19 +16,14 @@ type flushQueue struct {
 	writers []*logWriter
 }
 
-// flush flushes every log that has changed since the previous call, up to parallel of them at once.
+// flush flushes every log that has changed since the previous call, up to limit of them at once.
 // Calls must not overlap.
-func (q *flushQueue) flush(parallel int) {
+func (q *flushQueue) flush(limit int) {
 	q.mu.Lock()
 	writers := q.writers
 	q.writers = nil
 	q.mu.Unlock()
-	var g errgroup.Group
-	g.SetLimit(parallel)
-	for _, w := range writers {
-		g.Go(func() error { w.backgroundFlush(); return nil })
-	}
-	_ = g.Wait()
+	parallel.For(len(writers), limit, func(i int) { writers[i].backgroundFlush() })
 }
 
 // markModified schedules a flush, which also stores new digests in the manifest.

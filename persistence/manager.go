@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kagami/internal/clock"
+	"kagami/internal/parallel"
 	"kagami/messages"
 )
 
@@ -485,13 +486,8 @@ func (m *Manager) Close() error {
 	m.mu.Unlock()
 	m.stop()
 	m.wait.Wait()
-	var g errgroup.Group
-	g.SetLimit(m.opts.FlushParallel)
 	errs := make([]error, len(logs))
-	for i, l := range logs {
-		g.Go(func() error { errs[i] = l.Close(); return nil })
-	}
-	_ = g.Wait()
+	parallel.For(len(logs), m.opts.FlushParallel, func(i int) { errs[i] = logs[i].Close() })
 	m.cache.closing.Wait()
 	err := errors.Join(errors.Join(errs...), m.writeCleanShutdown())
 	m.group.close()
