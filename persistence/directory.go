@@ -143,7 +143,7 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		switch key {
 		case "version":
 			if m.Version, err = strconv.Atoi(value); err != nil || m.Version < 1 {
-				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "version " + value}
+				return m, true, corruptFile(metaFile, "version "+value)
 			}
 			if m.Version > FormatVersion {
 				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: "+
@@ -161,18 +161,14 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		case "node.id":
 			n, err := strconv.ParseInt(value, 10, 32)
 			if err != nil {
-				return m, true, &CorruptError{File: metaFile, Pos: -1, Offset: -1, Reason: "node.id " + value}
+				return m, true, corruptFile(metaFile, "node.id "+value)
 			}
 			m.NodeID = messages.NodeID(n)
 		}
 	}
 	if m.ClusterID == "" || m.NodeID == messages.NoNode {
-		return m, true, &CorruptError{
-			File:   filepath.Join(dir, metaFile),
-			Pos:    -1,
-			Offset: -1,
-			Reason: "cluster.id or node.id is missing; restore the file, or delete it to have it recreated",
-		}
+		return m, true, corruptFile(filepath.Join(dir, metaFile),
+			"cluster.id or node.id is missing; restore the file, or delete it to have it recreated")
 	}
 	return m, true, nil
 }

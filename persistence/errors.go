@@ -56,6 +56,11 @@ func (e *CorruptError) Error() string {
 // Unwrap makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
+// corruptFile returns a CorruptError without a position or an offset.
+func corruptFile(name, reason string) error {
+	return &CorruptError{File: name, Pos: -1, Offset: -1, Reason: reason}
+}
+
 // retriableWriteError is a failed write of an index, snapshot or manifest that left the previous
 // content intact, usually because the disk is full. The next flush retries the write. Failures that
 // leave the content on disk unknown must not use this type.

@@ -118,7 +118,7 @@ func (l *OfflineLog) Scan(from int64, visit func(batch.Header, []byte) bool) err
 		}
 	}
 	if err == nil && !s.stopped && max(s.end, s.covered) < l.Flushed {
-		err = &CorruptError{File: l.Dir, Pos: -1, Offset: s.end, Reason: "the end of the log is missing"}
+		err = s.corrupt(l.Dir, -1, "the end of the log is missing")
 	}
 	return err
 }
@@ -133,6 +133,11 @@ type offlineScan struct {
 	buffer    []byte
 }
 
+// corrupt returns the error for damage at the offset that the scan has reached.
+func (s *offlineScan) corrupt(file string, pos int64, reason string) error {
+	return &CorruptError{File: file, Pos: pos, Offset: s.end, Reason: reason}
+}
+
 func (s *offlineScan) readSegments() error {
 	m := s.log.layout
 	if m.unfinished.kind == cleanupRestart {
@@ -143,12 +148,7 @@ func (s *offlineScan) readSegments() error {
 			break
 		}
 		if rec.base > max(s.end, s.covered) {
-			return &CorruptError{
-				File:   s.log.Dir,
-				Pos:    -1,
-				Offset: s.end,
-				Reason: "records are missing before segment " + m.fileName(rec.base),
-			}
+			return s.corrupt(s.log.Dir, -1, "records are missing before segment "+m.fileName(rec.base))
 		}
 		if err := s.readSegment(rec); err != nil {
 			return err
@@ -172,34 +172,24 @@ func (s *offlineScan) readSegment(rec segmentRecord) error {
 		}
 		size = pos + int64(h.Size())
 		if h.BaseOffset < rec.base {
-			return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
+			return s.corrupt(sc.name, pos, "offsets out of order")
 		}
 		if h.LastOffset() < s.from && s.end == s.from {
 			return nil
 		}
 		if want := epochs.forOffset(h.LastOffset()); want != messages.NoEpoch && want != h.LeaderEpoch {
-			return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "wrong leader epoch"}
+			return s.corrupt(sc.name, pos, "wrong leader epoch")
 		}
 		return s.accept(sc, h, pos, next)
 	})
 	switch complete := m.isComplete(rec); {
 	case isNotExist(err) && m.neverFlushed():
 	case isNotExist(err):
-		return &CorruptError{
-			File:   filepath.Join(s.log.Dir, name),
-			Pos:    -1,
-			Offset: s.end,
-			Reason: "the file is missing",
-		}
+		return s.corrupt(filepath.Join(s.log.Dir, name), -1, "the file is missing")
 	case err != nil || s.stopped || !complete:
 		return err
 	case size != rec.size:
-		return &CorruptError{
-			File:   filepath.Join(s.log.Dir, name),
-			Pos:    size,
-			Offset: s.end,
-			Reason: fmt.Sprintf("the file should have %d bytes", rec.size),
-		}
+		return s.corrupt(filepath.Join(s.log.Dir, name), size, fmt.Sprintf("the file should have %d bytes", rec.size))
 	}
 	s.covered = rec.next
 	return nil
@@ -275,14 +265,14 @@ func (s *offlineScan) accept(sc *scanner, h batch.Header, pos, nextSegment int64
 		}
 	}
 	if (h.BaseOffset < s.end && s.end > s.from) || h.LastOffset() >= bound {
-		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "offsets out of order"}
+		return s.corrupt(sc.name, pos, "offsets out of order")
 	}
 	s.buffer = slices.Grow(s.buffer[:0], h.Size())[:h.Size()]
 	if _, err := sc.f.ReadAt(s.buffer, pos); err != nil {
 		return storageError("read", sc.name, err)
 	}
 	if batch.CheckCRC(s.buffer) != nil {
-		return &CorruptError{File: sc.name, Pos: pos, Offset: s.end, Reason: "CRC mismatch"}
+		return s.corrupt(sc.name, pos, "CRC mismatch")
 	}
 	s.stopped = !s.visit(h, s.buffer)
 	s.last = h
