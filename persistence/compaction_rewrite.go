@@ -84,7 +84,7 @@ func (c *cleaner) forEachBatch(
 		return err
 	}
 	pass.AddAbortedTxns(sum.base, aborted)
-	return c.contents.scan(s, 0, sum.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+	return c.contents.scan(s, 0, sum.size, func(h batch.Header, pos int64, sc *scanner) error {
 		if cap(c.buf) < h.Size() {
 			c.buf = make([]byte, max(h.Size(), scanBufferBytes))
 		}
@@ -205,7 +205,7 @@ func (w *cleanWriter) createCleanedFile(upTo int64) (err error) {
 		return storageError("create", w.path(logSuffix), err)
 	}
 	w.out = bufio.NewWriterSize(io.NewOffsetWriter(w.file, 0), scanBufferBytes)
-	return w.cleaner.contents.scan(w.group.segs[0], 0, upTo, false, func(h batch.Header, pos int64, sc *scanner) error {
+	return w.cleaner.contents.scan(w.group.segs[0], 0, upTo, func(h batch.Header, pos int64, sc *scanner) error {
 		b, err := sc.readBatch(pos, h.Size())
 		if err != nil {
 			return err

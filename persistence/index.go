@@ -192,7 +192,7 @@ func decodeTxnEntry(b []byte) (AbortedTxn, error) {
 func (c *logContents) reindex(s *segment, producers *producerState) error {
 	fresh := newEmptySegment(c.files.dir, s.base)
 	interval := c.config().IndexIntervalBytes
-	err := c.scan(s, 0, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+	err := c.scan(s, 0, s.size, func(h batch.Header, pos int64, sc *scanner) error {
 		fresh.trackBatch(h, interval)
 		if producers == nil {
 			return nil

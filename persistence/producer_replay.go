@@ -73,7 +73,7 @@ func (c *logContents) producerStateAt(snapshotMax, endOffset int64) (producerSta
 		if err != nil {
 			return prod, err
 		}
-		err = c.scan(s, at.pos, s.size, false, func(h batch.Header, pos int64, sc *scanner) error {
+		err = c.scan(s, at.pos, s.size, func(h batch.Header, pos int64, sc *scanner) error {
 			if h.BaseOffset >= endOffset {
 				return nil
 			}

@@ -151,7 +151,7 @@ func (r *recovery) epochsFromBatches(from int64) (epochCache, error) {
 		if s.base >= from {
 			break
 		}
-		err := r.log.scan(s, 0, s.size, false, func(h batch.Header, _ int64, _ *scanner) error {
+		err := r.log.scan(s, 0, s.size, func(h batch.Header, _ int64, _ *scanner) error {
 			if h.BaseOffset >= from {
 				return errStopScan
 			}

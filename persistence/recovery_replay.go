@@ -146,7 +146,7 @@ func (r *recovery) resetSegment(s *segment, from int64, at boundary) error {
 		if err := r.truncateTxnIndex(s, max(from, s.base)); err != nil {
 			return err
 		}
-		return r.log.scan(s, 0, at.pos, false, func(h batch.Header, _ int64, _ *scanner) error {
+		return r.log.scan(s, 0, at.pos, func(h batch.Header, _ int64, _ *scanner) error {
 			r.log.mu.Lock()
 			s.trackBatch(h, r.log.cfg.IndexIntervalBytes)
 			r.log.mu.Unlock()

@@ -174,14 +174,12 @@ func headerAt(f io.ReaderAt, name string, pos, end int64) (batch.Header, error) 
 }
 
 // scan calls visit with the header and file position of each batch in the byte range [startPos,
-// endPos) of s.
-func (c *logContents) scan(
-	s *segment, startPos, endPos int64, crc bool, visit func(batch.Header, int64, *scanner) error,
-) error {
+// endPos) of s. It does not verify CRCs.
+func (c *logContents) scan(s *segment, startPos, endPos int64, visit func(batch.Header, int64, *scanner) error) error {
 	c.mu.RLock()
 	cf := s.log
 	c.mu.RUnlock()
-	return c.files.scanFile(cf, startPos, endPos, crc, visit)
+	return c.files.scanFile(cf, startPos, endPos, false, visit)
 }
 
 func (d *logFiles) scanFile(

@@ -153,7 +153,7 @@ func (t *truncation) plan() error {
 	from := t.at.pos
 	for _, s := range segs {
 		t.result.Bytes += s.size - from
-		err := c.scan(s, from, s.size, false, func(h batch.Header, _ int64, _ *scanner) error {
+		err := c.scan(s, from, s.size, func(h batch.Header, _ int64, _ *scanner) error {
 			if h.LastOffset() < start {
 				t.result.Bytes -= int64(h.Size())
 			} else {
@@ -216,7 +216,7 @@ func (t *truncation) remainder() (segmentRecord, error) {
 	removed := digest{
 		aborted: hashAborted(slices.DeleteFunc(txns, func(a AbortedTxn) bool { return a.LastOffset < r.next })...),
 	}
-	err = t.contents.scan(v.seg, r.size, v.size, false, func(h batch.Header, _ int64, _ *scanner) error {
+	err = t.contents.scan(v.seg, r.size, v.size, func(h batch.Header, _ int64, _ *scanner) error {
 		removed.addBatch(h, v.base)
 		return nil
 	})
