@@ -90,7 +90,7 @@ func openDirect(o Options) (*directOrderer, error) {
 			zap.Stringer("op", cp.Pending),
 			zap.Int64(messages.FieldOffset, cp.PendingOffset), zap.Int64("records", truncation.Records))
 		d.adoptLogBounds()
-		return direct, d.persist(true)
+		return direct, d.persist(true, d.state)
 	}
 	if end := log.End(); end < cp.State.LogEnd {
 		logger.Warn("log ends before its checkpoint; unsynced records were lost", zap.Stringer("replica", key),
@@ -108,7 +108,7 @@ func openDirect(o Options) (*directOrderer, error) {
 		// quarantine can distinguish old and new records with the same offset.
 		d.state.Sequence++
 		d.state.TruncatedAt = d.state.Sequence
-		return direct, d.persist(true)
+		return direct, d.persist(true, d.state)
 	}
 	return direct, nil
 }
@@ -279,11 +279,7 @@ func (d *applier) finishTruncation(
 	if !d.replicated {
 		after.LogEnd, after.LogStart = d.log.End(), d.log.LogStart()
 	}
-	if err := d.checkpoints.Put(true, d.checkpoint(after)); err != nil {
-		return result, err
-	}
-	d.durable = after
-	return result, nil
+	return result, d.persist(true, after)
 }
 
 // removesWholeLog reports whether op removes every record. The log's segment files are then
@@ -342,17 +338,13 @@ func (d *applier) persistBaseline(next journal.State, op journal.Operation) erro
 	if err := d.log.Flush(); err != nil {
 		return fmt.Errorf("flush a baseline: %w", err)
 	}
-	err := d.checkpoints.Put(true, d.checkpoint(next))
-	if err == nil {
-		d.durable = next
-	}
-	return err
+	return d.persist(true, next)
 }
 
-func (d *applier) persist(durable bool) error {
-	if err := d.checkpoints.Put(durable, d.checkpoint(d.state)); err != nil {
+func (d *applier) persist(durable bool, s journal.State) error {
+	if err := d.checkpoints.Put(durable, d.checkpoint(s)); err != nil {
 		return err
 	}
-	d.durable = d.state
+	d.durable = s
 	return nil
 }

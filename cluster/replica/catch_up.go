@@ -88,7 +88,7 @@ func (o *replicatedOrderer) restore(cp checkpoint.Record, behind bool, logger *z
 		if _, err := o.local.truncate(journal.Operation{Kind: cp.Pending, Offset: cp.PendingOffset}); err != nil {
 			return false, fmt.Errorf("repeat %s of %s at %d: %w", cp.Pending, key, cp.PendingOffset, err)
 		}
-		if err := o.local.persist(true); err != nil {
+		if err := o.local.persist(true, o.local.state); err != nil {
 			return false, err
 		}
 	}
@@ -210,7 +210,7 @@ func (r catchUpReplica) Perform(e catchup.Effect) error {
 	case catchup.RollBack:
 		return r.rollBack()
 	case catchup.StoreCheckpoint:
-		return r.storeCheckpoint()
+		return r.o.local.checkpointLogEnd()
 	case catchup.MarkChanged:
 		r.o.markDirtyLocked()
 	case catchup.ScheduleRepair:
@@ -230,14 +230,6 @@ func (r catchUpReplica) rollBack() error {
 	}
 	d.state = d.durable
 	return nil
-}
-
-func (r catchUpReplica) storeCheckpoint() error {
-	d := &r.o.local
-	if err := d.log.Flush(); err != nil {
-		return err
-	}
-	return d.persist(true)
 }
 
 // Moved implements catchup.Replica.

@@ -128,7 +128,7 @@ func (o *directOrderer) resetTruncations(mirror uint64) error {
 	}
 	err := d.failed
 	if err == nil {
-		err = d.persist(false)
+		err = d.persist(false, d.state)
 	}
 	if err != nil {
 		d.truncations = had

@@ -80,7 +80,7 @@ func (d *applier) checkpointLogEnd() error {
 	if err := d.log.Flush(); err != nil {
 		return err
 	}
-	return d.persist(true)
+	return d.persist(true, d.state)
 }
 
 // quarantineTruncated quarantines the records that op, a Truncate or RestartAt, is about to remove.
