@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 	"time"
 
@@ -155,7 +156,5 @@ func (rs *Replicas) Close() error {
 	rs.stop(cluster.ErrClosed)
 	rs.Reconciler.Close()
 	rs.running.Wait()
-	var replicas []*Replica
-	rs.Range(func(r *Replica) bool { replicas = append(replicas, r); return true })
-	return closeReplicas(rs.opts.Checkpoints, true, replicas...)
+	return closeReplicas(rs.opts.Checkpoints, true, slices.Collect(rs.Range)...)
 }

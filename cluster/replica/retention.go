@@ -41,14 +41,12 @@ func (rs *Replicas) retentionLoop(ctx context.Context) {
 // retention.
 func (rs *Replicas) expireProducers(ctx context.Context) {
 	now := rs.opts.Clock.Now().UnixMilli()
-	for _, t := range rs.allTopics() {
-		for _, r := range t.replicas {
-			if ctx.Err() != nil {
-				return
-			}
-			if r != nil && r.log.SizeBytes() > 0 {
-				r.log.ExpireProducers(now)
-			}
+	for r := range rs.Range {
+		if ctx.Err() != nil {
+			return
+		}
+		if r.log.SizeBytes() > 0 {
+			r.log.ExpireProducers(now)
 		}
 	}
 }
