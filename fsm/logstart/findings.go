@@ -2,7 +2,6 @@ package logstart
 
 import (
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -50,9 +49,6 @@ func Findings(topics map[messages.LossCause][]string, mirror map[string]string) 
 // patternsOf returns a quoted value of --topics for the first few topics. Each is unprotected while it is copied again.
 func patternsOf(topics []string) string {
 	const topicsMax = 10
-	var patterns []string
-	for _, name := range topics[:min(len(topics), topicsMax)] {
-		patterns = append(patterns, regexp.QuoteMeta(name))
-	}
+	patterns := protection.ExactPatterns(topics[:min(len(topics), topicsMax)])
 	return "'" + strings.Join(patterns, ",") + "'"
 }

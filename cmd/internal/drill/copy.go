@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -15,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/client"
+	"kagami/cmd/internal/kafkacli"
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/timefmt"
@@ -98,7 +98,7 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 	findings, err := c.admin.CheckMirrorSource(ctx, messages.SourceCheck{
 		Mirror:  mirrorName,
 		Configs: configs,
-		Topics:  quoteAll(topics),
+		Topics:  protection.ExactPatterns(topics),
 	})
 	if err != nil {
 		return nil, fmt.Errorf("check the standby: %w", err)
@@ -129,19 +129,8 @@ func (c *Copy) check(ctx context.Context, topics []string) (map[string]string, e
 
 func (c *Copy) differs(text string) { c.Report.Differences = append(c.Report.Differences, text) }
 
-func quoteAll(names []string) (patterns []string) {
-	for _, name := range names {
-		patterns = append(patterns, regexp.QuoteMeta(name))
-	}
-	return patterns
-}
-
 func (c *Copy) startMirror(ctx context.Context, configs map[string]string, topics []string) error {
-	values := map[string]*string{}
-	for key, value := range configs {
-		values[key] = &value
-	}
-	if err := c.admin.CreateClusterMirror(ctx, mirrorName, values); err != nil {
+	if err := c.admin.CreateClusterMirror(ctx, mirrorName, kafkacli.ConfigPointers(configs)); err != nil {
 		return err
 	}
 	described, err := c.admin.SourceTopics(ctx, mirrorName, c.options.Topics)
