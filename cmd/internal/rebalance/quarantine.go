@@ -30,7 +30,7 @@ func (s *snapshot) checkQuarantine(ctx context.Context, cl *kgo.Client, draining
 	for _, id := range s.nodes() {
 		resp, err := wire.NewPtrListQuarantineRequest().RequestWith(ctx, cl.Broker(int(id)))
 		if err == nil {
-			err = wire.ErrorForCode(resp.ErrorCode, orEmpty(resp.ErrorMessage))
+			err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 		}
 		switch {
 		case err != nil:

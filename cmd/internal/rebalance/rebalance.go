@@ -165,14 +165,14 @@ func (r *runner) start(ctx context.Context, moves []move) error {
 	}
 	resp, err := req.RequestWith(ctx, r.cl)
 	if err == nil {
-		err = wire.ErrorForCode(resp.ErrorCode, orEmpty(resp.ErrorMessage))
+		err = wire.ResponseError(resp.ErrorCode, resp.ErrorMessage)
 	}
 	if err != nil {
 		return fmt.Errorf("start reassignments: %w", err)
 	}
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
-			if err := wire.ErrorForCode(p.ErrorCode, orEmpty(p.ErrorMessage)); err != nil {
+			if err := wire.ResponseError(p.ErrorCode, p.ErrorMessage); err != nil {
 				return fmt.Errorf("reassign %s-%d: %w", t.Topic, p.Partition, err)
 			}
 		}
@@ -197,8 +197,8 @@ func (r *runner) reportProgress(s *snapshot) {
 	bytes := int64(0)
 	for _, p := range s.partitions {
 		if p.moving {
-			moving = moving + 1
-			bytes = bytes + s.bytesLeft(p)
+			moving++
+			bytes += s.bytesLeft(p)
 		}
 	}
 	for _, m := range r.queued {
