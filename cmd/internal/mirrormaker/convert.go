@@ -7,6 +7,7 @@
 package mirrormaker
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -182,10 +183,7 @@ func (o *output) remaining(d *deployment) {
 	}
 	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
 		names := strings.Join(byReason[reason], ", ")
-		if reason == "" {
-			reason = "Kagami has no equivalent"
-		}
-		o.comment(0, names+": "+reason+".")
+		o.comment(0, names+": "+cmp.Or(reason, "Kagami has no equivalent")+".")
 	}
 	if hidden > 0 {
 		o.comment(0,
