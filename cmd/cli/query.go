@@ -131,20 +131,8 @@ func columnTitle(field string) string {
 var capital = regexp.MustCompile("([a-z])([A-Z])")
 
 func formatCell(v any) string {
-	switch v := v.(type) {
-	case nil:
+	if v == nil || v == "" || v == json.Number("-1") {
 		return "-"
-	case string:
-		if v == "" {
-			return "-"
-		}
-		return v
-	case json.Number:
-		if v.String() == "-1" {
-			return "-"
-		}
-		return v.String()
-	default:
-		return fmt.Sprint(v)
 	}
+	return fmt.Sprint(v)
 }
