@@ -32,9 +32,6 @@ func addConsentFlags(cmd *cobra.Command, risks *[]string, losses *bool) {
 		"start although the plan lists records that are removed from the target")
 }
 
-// consentOptions returns the options that accept what a plan lists, or "" if it needs none.
-func consentOptions(v messages.Verdict) string { return strings.Join(targetcli.ConsentOptions(v), " ") }
-
 // withAcceptingCommand completes an error about missing consent with the command that gives it.
 func withAcceptingCommand(cmd *cobra.Command, err error) error {
 	missing, ok := errors.AsType[*targetcli.ConsentError](err)

@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"kagami/actors/target/promote"
 	"kagami/client"
@@ -205,12 +207,7 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run target
 		addTimeoutFlag(cmd, timeout)
 		c.Confirm = addConfirmation(cmd)
 	}
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		cl, err := conn.open(cmd.Context())
-		if err != nil {
-			return err
-		}
-		defer cl.Close()
+	cmd.RunE = conn.withClient(func(cmd *cobra.Command, cl *kgo.Client, _ []string) (err error) {
 		cluster := client.Wrap(cl)
 		c.Cluster = cluster
 		c.All = showsAll(cmd)
@@ -227,7 +224,7 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run target
 			printf(cmd.ErrOrStderr(), "\n%s\n", stepAfter(cmd, r, conn.forAdvice()))
 		}
 		return err
-	}
+	})
 }
 
 func printTarget(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) error {
@@ -253,14 +250,15 @@ func printTarget(cmd *cobra.Command, r *targetcli.Report, advice protection.Conn
 // stepAfter says how to continue after a plan or a change. Only the status says where the topics go next.
 func stepAfter(cmd *cobra.Command, r *targetcli.Report, advice protection.Connection) string {
 	isPlan := isSet(cmd, "dry-run")
+	consent := strings.Join(targetcli.ConsentOptions(r.Verdict), " ")
 	seeStatus := "See where the topics are now, and the next step:\n  " + advice.Command("status", r.Mirror)
 	switch {
 	case r.NoChange != "":
 		return "Nothing was changed, because " + r.NoChange + ".\n" + seeStatus
 	case r.Reversal != nil && r.Reversal.Rehearsal:
 		return "A reversal would be possible. Run it once a switchover or failover has moved the topics."
-	case isPlan && consentOptions(r.Verdict) != "":
-		return "To begin anyway, repeat this command with " + consentOptions(r.Verdict) + " in place of --dry-run."
+	case isPlan && consent != "":
+		return "To begin anyway, repeat this command with " + consent + " in place of --dry-run."
 	case isPlan:
 		return "Ready. To begin, repeat this command without --dry-run."
 	case r.Copies:
