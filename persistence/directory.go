@@ -143,7 +143,7 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		switch key {
 		case "version":
 			if m.Version, err = strconv.Atoi(value); err != nil || m.Version < 1 {
-				return m, true, corruptFile(metaFile, "version "+value)
+				return m, true, corruptFileError(metaFile, "version "+value)
 			}
 			if m.Version > FormatVersion {
 				return m, true, fmt.Errorf("%w: %s has version %d, and this build supports only %d: "+
@@ -161,13 +161,13 @@ func ReadMeta(fsys FS, dir string) (m Meta, ok bool, err error) {
 		case "node.id":
 			n, err := strconv.ParseInt(value, 10, 32)
 			if err != nil {
-				return m, true, corruptFile(metaFile, "node.id "+value)
+				return m, true, corruptFileError(metaFile, "node.id "+value)
 			}
 			m.NodeID = messages.NodeID(n)
 		}
 	}
 	if m.ClusterID == "" || m.NodeID == messages.NoNode {
-		return m, true, corruptFile(filepath.Join(dir, metaFile),
+		return m, true, corruptFileError(filepath.Join(dir, metaFile),
 			"cluster.id or node.id is missing; restore the file, or delete it to have it recreated")
 	}
 	return m, true, nil

@@ -114,7 +114,7 @@ func encodeEpochs(entries []EpochEntry) []byte {
 
 func decodeEpochs(name string, data []byte) ([]EpochEntry, error) {
 	bad := func(why string) ([]EpochEntry, error) {
-		return nil, corruptFile(name, why)
+		return nil, corruptFileError(name, why)
 	}
 	lines := bytes.Split(bytes.TrimSuffix(data, []byte("\n")), []byte("\n"))
 	if len(lines) < 2 || string(lines[0]) != "0" {

@@ -56,8 +56,8 @@ func (e *CorruptError) Error() string {
 // Unwrap makes errors.Is(err, ErrCorrupt) true.
 func (e *CorruptError) Unwrap() error { return ErrCorrupt }
 
-// corruptFile returns a CorruptError without a position or an offset.
-func corruptFile(name, reason string) error {
+// corruptFileError returns a CorruptError without a position or an offset.
+func corruptFileError(name, reason string) error {
 	return &CorruptError{File: name, Pos: -1, Offset: -1, Reason: reason}
 }
 

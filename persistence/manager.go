@@ -354,7 +354,7 @@ func (m *Manager) Open(ctx context.Context, tp messages.TopicPartition, cfg Conf
 		if tp.Topic == messages.ClusterMetadataTopic {
 			remedy = LostMetadataRemedy
 		}
-		err = corruptFile(filepath.Join(m.dir, logDirName(tp)), "the directory is missing; "+remedy)
+		err = corruptFileError(filepath.Join(m.dir, logDirName(tp)), "the directory is missing; "+remedy)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", tp, err)

@@ -55,7 +55,7 @@ func appendSnapshotEntry(b []byte, p *ProducerEntry, of ProducerBatch, timestamp
 func decodeProducers(name string, b []byte) (producerState, error) {
 	be := binary.BigEndian
 	bad := func(why string) (producerState, error) {
-		return producerState{}, corruptFile(name, why)
+		return producerState{}, corruptFileError(name, why)
 	}
 	switch {
 	case len(b) < snapshotHeader:
