@@ -179,7 +179,8 @@ func readManifest(fsys FS, dir string) (manifest, manifestFile, error) {
 		f.badHeader = 2
 	}
 	if !ok {
-		return manifest{}, manifestFile{}, corruptFileError(name, "the list of the log's segments is missing or damaged")
+		return manifest{}, manifestFile{}, corruptFileError(name,
+			"the list of the log's segments is missing or damaged")
 	}
 	return m, f, nil
 }
