@@ -34,10 +34,10 @@ func auditCommand() *cobra.Command {
 		o.Err = cmd.ErrOrStderr()
 		o.JSON = *asJSON
 		if o.Data == "" || fs.Changed("bootstrap-server") { // --data overrides the environment
-			o.Bootstrap = conn.bootstrap
+			o.Bootstrap = conn.Bootstrap
 		}
 		if o.Data == "" || fs.Changed("command-config") {
-			o.CommandConfig = conn.commandConfig
+			o.CommandConfig = conn.CommandConfig
 		}
 		return audit.Run(cmd.Context(), o)
 	}

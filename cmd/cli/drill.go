@@ -159,12 +159,12 @@ func (d *drillRun) parse(cmd *cobra.Command, args []string) (err error) {
 	if err := checkWritable(d.outFile); err != nil {
 		return fmt.Errorf("choose another --report: %w", err)
 	}
-	if d.conn.commandConfig != "" {
-		if d.Connection, err = kafkacli.LoadMirrorConfig(d.conn.commandConfig, io.Discard); err != nil {
+	if d.conn.CommandConfig != "" {
+		if d.Connection, err = kafkacli.LoadMirrorConfig(d.conn.CommandConfig, io.Discard); err != nil {
 			return err
 		}
 	}
-	d.Connection[config.BootstrapServers] = d.conn.bootstrap
+	d.Connection[config.BootstrapServers] = d.conn.Bootstrap
 	if d.nodeConfig != "" {
 		d.Security, err = kafkacli.LoadProperties(d.nodeConfig)
 	}

@@ -479,7 +479,7 @@ func addFailoverFlags(
 			return err
 		}
 		for i, f := range report.Notes {
-			report.Notes[i].Fix = conn.forAdvice().Complete(f.Fix, report.Mirror)
+			report.Notes[i].Fix = conn.Complete(f.Fix, report.Mirror)
 		}
 		if *asJSON {
 			return errors.Join(err, printJSON(cmd.OutOrStdout(), report))

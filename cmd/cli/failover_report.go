@@ -84,9 +84,9 @@ func (r reportPage) printDenials(w io.Writer) {
 	default:
 		printf(w, "\nWarning: if the target has these ACLs of the source, they deny writes there too:\n")
 	}
-	command := "kagami acl remove --bootstrap-server " + escape.Shell(r.conn.bootstrap)
-	if r.conn.commandConfig != "" {
-		command += " --command-config " + escape.Shell(r.conn.commandConfig)
+	command := "kagami acl remove --bootstrap-server " + escape.Shell(r.conn.Bootstrap)
+	if r.conn.CommandConfig != "" {
+		command += " --command-config " + escape.Shell(r.conn.CommandConfig)
 	}
 	for _, d := range denials {
 		printf(w, "  %s\n", escape.OneLine(d.ACL))
@@ -330,7 +330,7 @@ func (r reportPage) steps() []string {
 		return slices.Insert(steps, 0, keepAway)
 	}
 	start := "Start the applications on this cluster." + caution
-	watch := "Watch them catch up: " + r.conn.forAdvice().Command("group lag", "")
+	watch := "Watch them catch up: " + r.conn.Command("group lag", "")
 	switch {
 	case r.ReverseMirror != "":
 		return []string{

@@ -17,6 +17,7 @@ import (
 	"kagami/client"
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/screen"
+	"kagami/fsm/protection"
 	"kagami/internal/suggest"
 )
 
@@ -154,15 +155,16 @@ func applyEnvironment(cmd *cobra.Command, _ []string) (err error) {
 	return err
 }
 
-// connection holds the options with which a command connects to a cluster.
-type connection struct{ bootstrap, commandConfig string }
+// connection holds the options with which a command connects to a cluster. The commands that its output recommends get
+// the same ones.
+type connection struct{ protection.Connection }
 
 // addConnectionFlags defines the connection options on cmd and its subcommands.
 func addConnectionFlags(cmd *cobra.Command) *connection {
 	c := &connection{}
-	cmd.PersistentFlags().StringVarP(&c.bootstrap, "bootstrap-server", "b", "localhost:9094",
+	cmd.PersistentFlags().StringVarP(&c.Bootstrap, "bootstrap-server", "b", "localhost:9094",
 		"`HOST:PORT` of the cluster")
-	cmd.PersistentFlags().StringVar(&c.commandConfig, "command-config", "",
+	cmd.PersistentFlags().StringVar(&c.CommandConfig, "command-config", "",
 		"properties `FILE` with client settings for TLS and SASL")
 	fromEnvironment(cmd, "bootstrap-server", "command-config")
 	return c
@@ -170,7 +172,7 @@ func addConnectionFlags(cmd *cobra.Command) *connection {
 
 // open returns a client, which the caller must close.
 func (c *connection) open(ctx context.Context, options ...kgo.Opt) (*kgo.Client, error) {
-	return kafkacli.Connect(ctx, c.bootstrap, c.commandConfig, options...)
+	return kafkacli.Connect(ctx, c.Bootstrap, c.CommandConfig, options...)
 }
 
 // chooseMirror returns name, unless it is empty. It then returns the name of the cluster's mirror, and fails unless
@@ -216,15 +218,15 @@ func completeCommands(cmd *cobra.Command, message string) string {
 	if value("bootstrap-server") == "" {
 		return message
 	}
-	return (&connection{value("bootstrap-server"), value("command-config")}).forAdvice().Complete(message,
-		value("mirror"))
+	conn := protection.Connection{Bootstrap: value("bootstrap-server"), CommandConfig: value("command-config")}
+	return conn.Complete(message, value("mirror"))
 }
 
 // printAdvised writes what render does, with complete commands for a mirror.
 func (c *connection) printAdvised(w io.Writer, mirror string, render func(io.Writer) error) error {
 	var page strings.Builder
 	err := render(&page)
-	printf(w, "%s", c.forAdvice().Complete(page.String(), mirror))
+	printf(w, "%s", c.Complete(page.String(), mirror))
 	return err
 }
 

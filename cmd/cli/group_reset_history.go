@@ -48,7 +48,7 @@ func (r *groupReset) connectSource(ctx context.Context, c *client.Client, conn *
 		return nil, err
 	}
 	return kafkacli.ConnectSource(ctx, configs, kafkacli.SourceOptions{
-		Mirror: r.mirror, Bootstrap: conn.bootstrap, CommandConfig: conn.commandConfig, SourceConfig: r.sourceConfig,
+		Mirror: r.mirror, Bootstrap: conn.Bootstrap, CommandConfig: conn.CommandConfig, SourceConfig: r.sourceConfig,
 		NoRelay: "--on-source",
 	})
 }

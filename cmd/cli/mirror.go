@@ -97,7 +97,7 @@ func (m *mirrorCommands) action(name, short, exampleOptions string) *cobra.Comma
 
 func (m *mirrorCommands) runAction(cmd *cobra.Command, c *client.Client, name string) error {
 	m.All = showsAll(cmd)
-	m.Connection = m.conn.forAdvice()
+	m.Connection = m.conn.Connection
 	return kafkacli.RunMirrorAction(cmd.Context(), c, name, m.MirrorOptions, toolStreams(cmd))
 }
 
@@ -161,7 +161,7 @@ func (m *mirrorCommands) create() *cobra.Command {
 			if err := c.CreateClusterMirror(cmd.Context(), m.Mirror, kafkacli.ConfigPointers(configs)); err != nil {
 				return err
 			}
-			defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.conn.forAdvice(), m.Mirror, configs,
+			defer kafkacli.WarnIfSourceUnusable(cmd.Context(), c, m.conn.Connection, m.Mirror, configs,
 				cmd.ErrOrStderr())
 			return m.printDone(cmd, "created")
 		})

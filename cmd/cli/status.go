@@ -90,10 +90,10 @@ The exit code is 0 if every selected topic is protected, 1 if not, and 2 if the 
 func printStatus(w io.Writer, mirrors []client.MirrorStatus, asJSON bool, conn *connection, o status.Options) error {
 	for i := range mirrors {
 		m := &mirrors[i]
-		m.Advise(conn.forAdvice())
+		m.Advise(conn.Connection)
 		m.AddReturning()
 		for j, f := range m.Findings {
-			m.Findings[j].Fix = conn.forAdvice().Complete(f.Fix, m.Name)
+			m.Findings[j].Fix = conn.Complete(f.Fix, m.Name)
 		}
 	}
 	if asJSON {
@@ -246,9 +246,4 @@ func watchStatus(
 			return result
 		}
 	}
-}
-
-// forAdvice returns the connection for the commands that the output recommends.
-func (c *connection) forAdvice() protection.Connection {
-	return protection.Connection{Bootstrap: c.bootstrap, CommandConfig: c.commandConfig}
 }

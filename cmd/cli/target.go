@@ -219,9 +219,9 @@ func addTargetCommandFlags(cmd *cobra.Command, timeout time.Duration, run target
 		if r == nil {
 			return err
 		}
-		err = errors.Join(withAcceptingCommand(cmd, err), printTarget(cmd, r, conn.forAdvice()))
+		err = errors.Join(withAcceptingCommand(cmd, err), printTarget(cmd, r, conn.Connection))
 		if err == nil && timeout > 0 && !isSet(cmd, "json") {
-			printf(cmd.ErrOrStderr(), "\n%s\n", stepAfter(cmd, r, conn.forAdvice()))
+			printf(cmd.ErrOrStderr(), "\n%s\n", stepAfter(cmd, r, conn.Connection))
 		}
 		return err
 	})

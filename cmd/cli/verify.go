@@ -33,8 +33,8 @@ The exit code is 0 if they match, 1 if they differ, and 2 if they could not be c
 		if o.Mirror, err = conn.chooseMirror(cmd.Context(), o.Mirror); err != nil {
 			return err
 		}
-		o.Bootstrap = conn.bootstrap
-		o.CommandConfig = conn.commandConfig
+		o.Bootstrap = conn.Bootstrap
+		o.CommandConfig = conn.CommandConfig
 		o.JSON = *asJSON
 		o.All = showsAll(cmd)
 		o.Notes = cmd.ErrOrStderr()
