@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/persistence"
 	"kagami/persistence/metadata"
@@ -354,12 +355,7 @@ func (s *Server) awaitWritable(ctx context.Context, t *metadata.Topic, partition
 		return nil
 	}
 	changed := make(chan struct{}, 1)
-	cancel := part.Watch(func() {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	})
+	cancel := part.Watch(func() { wakeup.Send(changed) })
 	defer cancel()
 	for part.State().ReadOnly {
 		if !s.leadershipMoving(t, partition) {

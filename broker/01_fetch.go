@@ -29,6 +29,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/persistence"
@@ -154,12 +155,7 @@ func (f *pendingFetch) run(ctx context.Context) {
 		return
 	}
 	wake := make(chan struct{}, 1)
-	notify := func() {
-		select {
-		case wake <- struct{}{}:
-		default:
-		}
-	}
+	notify := func() { wakeup.Send(wake) }
 	for _, t := range f.targets {
 		if t.part != nil {
 			defer t.part.Watch(notify)()

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kagami/broker/share"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 )
 
@@ -137,12 +138,7 @@ func (q *shareRequest) fetch(ctx context.Context, req *kmsg.ShareFetchRequest, r
 		return
 	}
 	wake := make(chan struct{}, 1)
-	notify := func() {
-		select {
-		case wake <- struct{}{}:
-		default:
-		}
-	}
+	notify := func() { wakeup.Send(wake) }
 	for _, ref := range refs {
 		if t := q.target(ref); t.state != nil {
 			defer t.replica.Watch(notify)()

@@ -11,6 +11,7 @@ import (
 
 	"kagami/internal/clock"
 	"kagami/internal/config"
+	"kagami/internal/wakeup"
 	"kagami/messages"
 	"kagami/messages/batch"
 	"kagami/messages/groups"
@@ -253,10 +254,7 @@ func (p *Partition) Watch(wake chan<- struct{}) (cancel func()) {
 
 func (p *Partition) wakeLocked() {
 	for wake := range p.waiters {
-		select {
-		case wake <- struct{}{}:
-		default:
-		}
+		wakeup.Send(wake)
 	}
 }
 
