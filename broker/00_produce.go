@@ -409,14 +409,8 @@ func (s *Server) addLeaderHintNodes(r *request, resp *kmsg.ProduceResponse, hint
 		return
 	}
 	for id := range hints {
-		n := s.image().Node(id)
-		if e, ok := s.endpointOf(n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker{
-				NodeID: int32(id),
-				Host:   e.Host,
-				Port:   e.Port,
-				Rack:   nilIfEmpty(n.Rack),
-			})
+		if address, ok := s.addressOf(s.image().Node(id), r.listener); ok {
+			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker(address))
 		}
 	}
 }

@@ -429,8 +429,8 @@ func (f *pendingFetch) addLeaderHint(img *metadata.Image, t *fetchTarget) {
 
 // leaderHintNodes returns the addresses of the current leaders to which the targets' errors
 // redirect the client (KIP-951).
-func (s *Server) leaderHintNodes(listener string, targets []*fetchTarget) []hintNode {
-	var out []hintNode
+func (s *Server) leaderHintNodes(listener string, targets []*fetchTarget) []nodeAddress {
+	var out []nodeAddress
 	seen := map[messages.NodeID]bool{}
 	img := s.image()
 	for _, t := range targets {
@@ -438,9 +438,8 @@ func (s *Server) leaderHintNodes(listener string, targets []*fetchTarget) []hint
 			continue
 		}
 		seen[t.leader.Leader] = true
-		n := img.Node(t.leader.Leader)
-		if e, ok := s.endpointOf(n, listener); ok {
-			out = append(out, hintNode{id: n.ID, host: e.Host, port: e.Port, rack: nilIfEmpty(n.Rack)})
+		if address, ok := s.addressOf(img.Node(t.leader.Leader), listener); ok {
+			out = append(out, address)
 		}
 	}
 	return out

@@ -50,13 +50,8 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 		resp.AuthorizedOperations = s.authorizedClusterOperations(r)
 	}
 	for _, n := range img.Nodes() {
-		if e, ok := s.endpointOf(&n, r.listener); ok {
-			resp.Brokers = append(resp.Brokers, kmsg.MetadataResponseBroker{
-				NodeID: int32(n.ID),
-				Host:   e.Host,
-				Port:   e.Port,
-				Rack:   nilIfEmpty(n.Rack),
-			})
+		if address, ok := s.addressOf(&n, r.listener); ok {
+			resp.Brokers = append(resp.Brokers, address)
 		}
 	}
 	if all {

@@ -45,7 +45,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	q.finish(ctx, req.ShareSessionEpoch)
 
 	resp.AcquisitionLockTimeoutMillis = int32(q.settings.LockDuration.Milliseconds())
-	nodes := map[messages.NodeID]hintNode{}
+	nodes := map[messages.NodeID]nodeAddress{}
 	for _, t := range q.targets {
 		hasResult := len(t.acks) != 0 || t.err != nil || t.Records != 0
 		if req.ShareSessionEpoch != share.EpochOpen && !hasResult {
@@ -74,12 +74,7 @@ func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 		last.Partitions = append(last.Partitions, p)
 	}
 	for _, n := range nodes {
-		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{
-			NodeID: int32(n.id),
-			Host:   n.host,
-			Port:   n.port,
-			Rack:   n.rack,
-		})
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint(n))
 	}
 	s.traffic.bytesOut.Add(int64(shareRecordBytes(resp)))
 	return respond(resp)

@@ -44,7 +44,7 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	q.finish(ctx, req.ShareSessionEpoch)
 
 	resp.AcquisitionLockTimeoutMillis = int32(q.settings.LockDuration.Milliseconds())
-	nodes := map[messages.NodeID]hintNode{}
+	nodes := map[messages.NodeID]nodeAddress{}
 	for _, t := range q.targets {
 		p := kmsg.ShareAcknowledgeResponseTopicPartition{
 			Partition:    t.Partition,
@@ -59,12 +59,7 @@ func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 		last.Partitions = append(last.Partitions, p)
 	}
 	for _, n := range nodes {
-		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint{
-			NodeID: int32(n.id),
-			Host:   n.host,
-			Port:   n.port,
-			Rack:   n.rack,
-		})
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
 	}
 	return respond(resp)
 }

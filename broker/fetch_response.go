@@ -14,19 +14,10 @@ type fetchReply struct {
 	sessionID int32
 	throttle  int32          // milliseconds
 	targets   []*fetchTarget // partitions included in the response
-	nodes     []hintNode
+	nodes     []nodeAddress  // of the leaders to which errors redirect the client (KIP-951)
 	// all lists every partition that was read, including those left out of the response. The
 	// release method uses it to close their segment files.
 	all []*fetchTarget
-}
-
-// hintNode is the address of a partition's current leader, sent so that the client can reconnect
-// without a Metadata request (KIP-951).
-type hintNode struct {
-	id   messages.NodeID
-	host string
-	port int32
-	rack *string
 }
 
 // splice marks the position in an encoded response where a chunk of records is inserted.
@@ -162,10 +153,10 @@ func appendTargetTags(dst []byte, t *fetchTarget) []byte {
 func (f *fetchReply) encodeNodes() []byte {
 	b := kbin.AppendCompactArrayLen(nil, len(f.nodes))
 	for _, n := range f.nodes {
-		b = kbin.AppendInt32(b, int32(n.id))
-		b = kbin.AppendCompactString(b, n.host)
-		b = kbin.AppendInt32(b, n.port)
-		b = kbin.AppendCompactNullableString(b, n.rack)
+		b = kbin.AppendInt32(b, n.NodeID)
+		b = kbin.AppendCompactString(b, n.Host)
+		b = kbin.AppendInt32(b, n.Port)
+		b = kbin.AppendCompactNullableString(b, n.Rack)
 		b = append(b, 0)
 	}
 	return b

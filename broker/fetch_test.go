@@ -123,7 +123,10 @@ func TestFetchEncodesAsKmsgDoes(t *testing.T) {
 				wt.Partitions[1].CurrentLeader = kmsg.FetchResponseTopicPartitionCurrentLeader{
 					LeaderID: 4, LeaderEpoch: 9,
 				}
-				f.nodes = []hintNode{{id: 4, host: "h", port: 9, rack: &rack}, {id: 5, host: "::1", port: 10}}
+				f.nodes = []nodeAddress{
+					{NodeID: 4, Host: "h", Port: 9, Rack: &rack},
+					{NodeID: 5, Host: "::1", Port: 10},
+				}
 				want.Brokers = []kmsg.FetchResponseBroker{
 					{NodeID: 4, Host: "h", Port: 9, Rack: &rack}, {NodeID: 5, Host: "::1", Port: 10},
 				}

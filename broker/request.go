@@ -122,6 +122,18 @@ func (s *Server) endpointOf(n *messages.Node, listener string) (e messages.Endpo
 	return messages.Endpoint{}, false
 }
 
+// nodeAddress tells a client how to reach a node. The responses that name leaders have structs with the same fields.
+type nodeAddress = kmsg.MetadataResponseBroker
+
+// addressOf is like endpointOf, but returns the address as a response has it.
+func (s *Server) addressOf(n *messages.Node, listener string) (_ nodeAddress, ok bool) {
+	e, ok := s.endpointOf(n, listener)
+	if !ok {
+		return nodeAddress{}, false
+	}
+	return nodeAddress{NodeID: int32(n.ID), Host: e.Host, Port: e.Port, Rack: nilIfEmpty(n.Rack)}, true
+}
+
 // leaderReplica returns the leader replica after validating the client's leader epoch (KIP-320).
 // A negative epoch skips the validation.
 func (s *Server) leaderReplica(t *metadata.Topic, partition, epoch int32) (Partition, error) {

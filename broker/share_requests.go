@@ -212,19 +212,18 @@ func (q *shareRequest) finish(ctx context.Context, epoch int32) {
 
 // currentLeader returns the leader to report with an error (KIP-951), and adds its address to nodes.
 // Without such a leader it returns -1 twice.
-func (q *shareRequest) currentLeader(t *shareTarget, nodes map[messages.NodeID]hintNode) (id, epoch int32) {
+func (q *shareRequest) currentLeader(t *shareTarget, nodes map[messages.NodeID]nodeAddress) (id, epoch int32) {
 	img := q.s.image()
 	topic := img.TopicByID(t.Topic)
 	if topic == nil || !errors.Is(t.err, messages.ErrNotLeader) {
 		return -1, -1
 	}
 	p, _ := topic.Partition(t.Partition)
-	node := img.Node(p.Leader)
-	e, ok := q.s.endpointOf(node, q.r.listener)
+	address, ok := q.s.addressOf(img.Node(p.Leader), q.r.listener)
 	if !ok || p.Leader == q.s.cfg.NodeID {
 		return -1, -1
 	}
-	nodes[node.ID] = hintNode{id: node.ID, host: e.Host, port: e.Port, rack: nilIfEmpty(node.Rack)}
+	nodes[p.Leader] = address
 	return int32(p.Leader), p.LeaderEpoch
 }
 
