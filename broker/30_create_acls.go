@@ -21,9 +21,7 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 		failAll(items, err)
 	} else if len(req.Creations) > 0 {
 		var cmd messages.CreateACLs
-		sent := make([]int, 0, len(req.Creations))
-		for i, c := range req.Creations {
-			sent = append(sent, i)
+		for _, c := range req.Creations {
 			cmd.Entries = append(cmd.Entries, messages.ACL{
 				Type: messages.ACLResourceType(c.ResourceType), Pattern: messages.ACLPattern(c.ResourcePatternType),
 				Name:      c.ResourceName,
@@ -31,7 +29,7 @@ func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 				Permission: messages.ACLPermission(c.PermissionType),
 			})
 		}
-		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
+		mergeResults(items, allIndexes(items), s.submitToController(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
 		resp.Results = append(resp.Results, kmsg.CreateACLsResponseResult{

@@ -21,9 +21,7 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 		failAll(items, err)
 	} else if len(req.Filters) > 0 {
 		var cmd messages.DeleteACLs
-		sent := make([]int, 0, len(req.Filters))
-		for i, f := range req.Filters {
-			sent = append(sent, i)
+		for _, f := range req.Filters {
 			cmd.Filters = append(cmd.Filters, messages.ACLFilter{
 				Type: messages.ACLResourceType(f.ResourceType), Pattern: messages.ACLPattern(f.ResourcePatternType),
 				Name:      f.ResourceName,
@@ -31,7 +29,7 @@ func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 				Permission: messages.ACLPermission(f.PermissionType),
 			})
 		}
-		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
+		mergeResults(items, allIndexes(items), s.submitToController(ctx, r, 0, cmd))
 	}
 	for _, item := range items {
 		rr := kmsg.NewDeleteACLsResponseResult()

@@ -35,15 +35,11 @@ func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request
 		cmd.Changes = append(cmd.Changes, c)
 	}
 	items := make([]messages.Item, len(cmd.Changes))
-	sent := make([]int, len(cmd.Changes))
-	for i := range sent {
-		sent[i] = i
-	}
 	switch {
 	case !s.allowedCluster(r, OpAlter):
 		failAll(items, r.deniedCluster(OpAlter))
-	case len(sent) > 0:
-		mergeResults(items, sent, s.submitToController(ctx, r, 0, cmd))
+	case len(items) > 0:
+		mergeResults(items, allIndexes(items), s.submitToController(ctx, r, 0, cmd))
 	}
 	// Return one result per user, with that user's first error.
 	at := make(map[string]int)

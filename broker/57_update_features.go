@@ -28,22 +28,12 @@ func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 		}
 		cmd.Updates = append(cmd.Updates, messages.FeatureUpdate{Name: u.Feature, Level: u.MaxVersionLevel, Type: typ})
 	}
-	items := make([]messages.Item, len(cmd.Updates))
 	var err error
 	switch {
 	case !s.allowedCluster(r, OpAlter):
 		err = r.deniedCluster(OpAlter)
-	case len(cmd.Updates) == 0:
-	default:
-		out := s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd)
-		if err = out.Err; err == nil {
-			copy(items, out.Items)
-		}
-	}
-	for _, item := range items {
-		if err == nil {
-			err = item.Err
-		}
+	case len(cmd.Updates) > 0:
+		err = firstError(s.submitToController(ctx, r, millis(req.TimeoutMillis), cmd))
 	}
 	resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)
 	for _, u := range req.FeatureUpdates {

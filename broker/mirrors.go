@@ -189,21 +189,10 @@ func (s *Server) submitMirrorTopicChange(
 	if out.Err != nil {
 		return nil, out.Err
 	}
-	return namedTopicResults(topics, out), nil
-}
-
-// namedTopicResults returns the results for the topics that the request named. It drops the extra
-// results that StopMirrorTopics returns for topics matched only by a pattern.
-func namedTopicResults(topics []messages.MirrorTopic, out messages.Outcome) []messages.Item {
+	// This drops the extra results that StopMirrorTopics returns for topics matched only by a pattern.
 	items := make([]messages.Item, len(topics))
-	for i := range topics {
-		if i < len(out.Items) {
-			items[i] = out.Items[i]
-		} else {
-			items[i].Err = fmt.Errorf("controller returned %d of %d items", len(out.Items), len(topics))
-		}
-	}
-	return items
+	mergeResults(items, allIndexes(items), out)
+	return items, nil
 }
 
 func checkNoDuplicates(topics []messages.MirrorTopic) error {

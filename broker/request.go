@@ -181,6 +181,15 @@ func mergeResults(items []messages.Item, submitted []int, out messages.Outcome) 
 	}
 }
 
+// allIndexes returns the argument of mergeResults for a command that has all of the items.
+func allIndexes(items []messages.Item) []int {
+	indexes := make([]int, len(items))
+	for i := range indexes {
+		indexes[i] = i
+	}
+	return indexes
+}
+
 func failAll(items []messages.Item, err error) {
 	for i := range items {
 		items[i].Err = err
