@@ -57,13 +57,7 @@ func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 		rt := kmsg.NewOffsetFetchResponseTopic()
 		rt.Topic = t.Topic
 		for _, p := range t.Partitions {
-			rp := kmsg.NewOffsetFetchResponseTopicPartition()
-			rp.Partition = p.Partition
-			rp.Offset = p.Offset
-			rp.LeaderEpoch = p.LeaderEpoch
-			rp.Metadata = p.Metadata
-			rp.ErrorCode = p.ErrorCode
-			rt.Partitions = append(rt.Partitions, rp)
+			rt.Partitions = append(rt.Partitions, kmsg.OffsetFetchResponseTopicPartition(p))
 		}
 		resp.Topics = append(resp.Topics, rt)
 	}

@@ -87,6 +87,7 @@ func (s *Server) topicToDelete(
 	r *request, img *metadata.Image, wanted *kmsg.DeleteTopicsRequestTopic,
 ) (*metadata.Topic, error) {
 	var t *metadata.Topic
+	name := stringOrEmpty(wanted.Topic)
 	switch {
 	case wanted.Topic != nil && !messages.TopicID(wanted.TopicID).IsZero():
 		return nil, fmt.Errorf("%w: topic %q has a name and an id", messages.ErrInvalidRequest, *wanted.Topic)
@@ -96,14 +97,9 @@ func (s *Server) topicToDelete(
 		if t = img.TopicByID(wanted.TopicID); t == nil {
 			return nil, messages.ErrUnknownTopicID
 		}
-	default:
-		t = img.Topic(*wanted.Topic)
-	}
-	name := ""
-	if t != nil {
 		name = t.Name
-	} else {
-		name = *wanted.Topic
+	default:
+		t = img.Topic(name)
 	}
 	// As in Kafka, DELETE on the cluster permits deleting any topic.
 	all := s.deps.Authorizer.AllowedThroughCluster(r.requester, OpDelete, name)

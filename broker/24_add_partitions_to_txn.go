@@ -11,6 +11,7 @@ package broker
 
 import (
 	"context"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -110,14 +111,10 @@ func (s *Server) addPartitionsToTxn(ctx context.Context, r *request, add txns.Ad
 		return all(messages.ErrTxnNotAuthorized)
 	}
 	img := s.image()
-	bad := false
 	for i, p := range add.Partitions {
 		codes[i] = r.errorCode(s.checkTxnPartition(r, img, p, client))
-		if codes[i] != 0 {
-			bad = true
-		}
 	}
-	if bad {
+	if slices.ContainsFunc(codes, func(code int16) bool { return code != 0 }) {
 		for i := range codes {
 			if codes[i] == 0 {
 				codes[i] = kerr.OperationNotAttempted.Code

@@ -172,17 +172,14 @@ func (s *Server) loggerConfigs(r *request, name string) (resourceConfigs, error)
 	case name != strconv.Itoa(int(s.cfg.NodeID)):
 		return resourceConfigs{}, fmt.Errorf("%w: node %d cannot describe the loggers of node %q",
 			messages.ErrInvalidRequest, s.cfg.NodeID, name)
-	case s.cfg.LogLevel == nil:
-		return resourceConfigs{
-			set:     config.Logger(),
-			own:     []config.Layer{{Source: config.SourceLogger}},
-			setOnly: true,
-		}, nil
 	}
-	level := strings.ToUpper(s.cfg.LogLevel.String())
+	var levels map[string]string
+	if s.cfg.LogLevel != nil {
+		levels = map[string]string{config.RootLogger: strings.ToUpper(s.cfg.LogLevel.String())}
+	}
 	return resourceConfigs{
 		set:     config.Logger(),
-		own:     []config.Layer{{Source: config.SourceLogger, Values: map[string]string{config.RootLogger: level}}},
+		own:     []config.Layer{{Source: config.SourceLogger, Values: levels}},
 		setOnly: true,
 	}, nil
 }

@@ -8,7 +8,6 @@ package broker
 // depend on the node.
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -56,9 +55,7 @@ func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 		}
 	}
 	have := s.logDir()
-	slices.SortFunc(have.Logs, func(a, b LogSize) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
+	slices.SortFunc(have.Logs, func(a, b LogSize) int { return a.Compare(b.TopicPartition) })
 	dir := kmsg.NewDescribeLogDirsResponseDir()
 	dir.Dir = have.Path
 	dir.TotalBytes = have.Total

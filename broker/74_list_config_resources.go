@@ -33,8 +33,6 @@ func (s *Server) handleListConfigResources(_ context.Context, r *request) reply 
 	var err error
 	if !s.allowedCluster(r, OpDescribeConfigs) {
 		err = messages.ErrClusterNotAuthorized
-	}
-	if err != nil {
 		types = nil
 	}
 	resp.ConfigResources = []kmsg.ListConfigResourcesResponseConfigResource{}

@@ -59,10 +59,9 @@ func NewServer(s Settings, log *zap.Logger) (*Server, error) {
 	out := &Server{settings: s, log: log}
 	var errs []error
 	var faults []keystore.SettingError
-	if out.versions, faults = keystore.ParseVersions(s.Protocol, s.Protocols, s.Ciphers); len(faults) > 0 {
-		for _, f := range faults {
-			errs = append(errs, f)
-		}
+	out.versions, faults = keystore.ParseVersions(s.Protocol, s.Protocols, s.Ciphers)
+	for _, f := range faults {
+		errs = append(errs, f)
 	}
 	switch s.ClientAuth {
 	case "none", "":
