@@ -2,6 +2,7 @@ package broker
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -136,10 +137,7 @@ func (c *conn) setAuthDeadline(deadline time.Time) error {
 
 // authenticateStep handles one request or raw token from an unauthenticated client.
 func (c *conn) authenticateStep(ctx context.Context, r *bufio.Reader, deadline time.Time) error {
-	limit := c.session.cfg.ReceiveBytesMax
-	if limit == 0 {
-		limit = saslReceiveDefault
-	}
+	limit := cmp.Or(c.session.cfg.ReceiveBytesMax, saslReceiveDefault)
 	if err := c.setAuthDeadline(deadline); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -89,29 +90,19 @@ type Config struct {
 }
 
 func (c Config) withDefaults() Config {
-	def := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	defTime := func(v *time.Duration, d time.Duration) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	def(&c.RequestBytesMax, 100<<20)
-	def(&c.SmallRequestBytesMax, 8<<20)
-	def(&c.RequestBytesQueued, max(256<<20, c.RequestBytesMax))
-	def(&c.ResponseBytesQueued, 256<<20)
-	def(&c.ConnectionsMax, 10000)
-	def(&c.FetchBytesMax, 55<<20)
-	def(&c.FetchSessionsMax, 1000)
-	defTime(&c.IdleTimeout, 10*time.Minute)
-	defTime(&c.FrameTimeout, time.Minute)
-	defTime(&c.WriteTimeout, time.Minute)
-	defTime(&c.FetchSessionMinAge, 2*time.Minute)
-	defTime(&c.FetchWaitMax, 5*time.Minute)
-	defTime(&c.QuotaWindow, 10*time.Second)
+	c.RequestBytesMax = cmp.Or(c.RequestBytesMax, 100<<20)
+	c.SmallRequestBytesMax = cmp.Or(c.SmallRequestBytesMax, 8<<20)
+	c.RequestBytesQueued = cmp.Or(c.RequestBytesQueued, max(256<<20, c.RequestBytesMax))
+	c.ResponseBytesQueued = cmp.Or(c.ResponseBytesQueued, 256<<20)
+	c.ConnectionsMax = cmp.Or(c.ConnectionsMax, 10000)
+	c.FetchBytesMax = cmp.Or(c.FetchBytesMax, 55<<20)
+	c.FetchSessionsMax = cmp.Or(c.FetchSessionsMax, 1000)
+	c.IdleTimeout = cmp.Or(c.IdleTimeout, 10*time.Minute)
+	c.FrameTimeout = cmp.Or(c.FrameTimeout, time.Minute)
+	c.WriteTimeout = cmp.Or(c.WriteTimeout, time.Minute)
+	c.FetchSessionMinAge = cmp.Or(c.FetchSessionMinAge, 2*time.Minute)
+	c.FetchWaitMax = cmp.Or(c.FetchWaitMax, 5*time.Minute)
+	c.QuotaWindow = cmp.Or(c.QuotaWindow, 10*time.Second)
 	return c
 }
 

@@ -2,6 +2,7 @@ package sasl
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,9 +32,7 @@ var signatures = []jose.SignatureAlgorithm{
 
 // NewOAuthBearer returns the OAUTHBEARER mechanism (RFC 7628, KIP-255) for signed JWTs.
 func NewOAuthBearer(o OAuth) Mechanism {
-	if o.UserClaim == "" {
-		o.UserClaim = "sub"
-	}
+	o.UserClaim = cmp.Or(o.UserClaim, "sub")
 	return &oauthMechanism{o}
 }
 
