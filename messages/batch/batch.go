@@ -118,13 +118,9 @@ func ParseHeader(b []byte) (Header, error) {
 
 // CheckCRC verifies the CRC of the batch at the start of b.
 func CheckCRC(b []byte) error {
-	h, err := ParseHeader(b)
+	h, _, _, err := Next(b)
 	if err != nil {
 		return err
-	}
-	if len(b) < h.Size() {
-		return fmt.Errorf("%w: batch at offset %d is incomplete: %d of %d bytes",
-			ErrCorrupt, h.BaseOffset, len(b), h.Size())
 	}
 	if got := crc32.Checksum(b[21:h.Size()], castagnoli); got != h.CRC {
 		return fmt.Errorf("%w: CRC of batch at offset %d is %08x, header says %08x",
