@@ -60,8 +60,7 @@ func (s *Server) handleProduce(ctx context.Context, r *request) reply {
 	targets := make([][]*produceTarget, len(group))
 	for i, p := range group {
 		req := p.body.(*kmsg.ProduceRequest)
-		resp := kmsg.NewPtrProduceResponse()
-		resp.Version = req.Version
+		resp := req.ResponseKind().(*kmsg.ProduceResponse)
 		p.reply = respond(resp)
 		tx := s.prepareTxnProduce(ctx, p.request, req)
 		defer tx.releaseGuards()

@@ -122,8 +122,7 @@ func (s *Server) serveFetch(r *request, read func(*pendingFetch)) reply {
 	req := r.body.(*kmsg.FetchRequest)
 	p, err := s.sessions.planFetch(req, r.requester.Principal)
 	if err != nil {
-		resp := kmsg.NewPtrFetchResponse()
-		resp.Version = req.Version
+		resp := req.ResponseKind().(*kmsg.FetchResponse)
 		resp.ErrorCode = r.errorCode(err)
 		return respond(resp)
 	}

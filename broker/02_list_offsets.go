@@ -44,8 +44,7 @@ func serveListOffsets(
 	) (persistence.TimestampOffset, error),
 ) reply {
 	req := r.body.(*kmsg.ListOffsetsRequest)
-	resp := kmsg.NewPtrListOffsetsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ListOffsetsResponse)
 	times := map[messages.TopicPartition]int{}
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {

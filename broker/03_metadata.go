@@ -40,8 +40,7 @@ func (s *Server) handleMetadata(ctx context.Context, r *request) reply {
 	if usesUnsupportedTopicIDs(req) {
 		return invalidMetadataResponse(r, req)
 	}
-	resp := kmsg.NewPtrMetadataResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.MetadataResponse)
 	id := img.ClusterID()
 	resp.ClusterID = &id
 	resp.ControllerID = int32(s.advertisedController(img, r.listener))
@@ -90,8 +89,7 @@ func usesUnsupportedTopicIDs(req *kmsg.MetadataRequest) bool {
 }
 
 func invalidMetadataResponse(r *request, req *kmsg.MetadataRequest) reply {
-	resp := kmsg.NewPtrMetadataResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.MetadataResponse)
 	resp.ControllerID = -1
 	resp.AuthorizedOperations = noOperations
 	for _, t := range req.Topics {

@@ -28,8 +28,7 @@ const (
 
 func (s *Server) handleOffsetCommit(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.OffsetCommitRequest)
-	resp := kmsg.NewPtrOffsetCommitResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
 	commit := groups.Commit{
 		Sender: groups.Sender{
 			Group:      req.Group,

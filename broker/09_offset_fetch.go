@@ -28,8 +28,7 @@ const (
 
 func (s *Server) handleOffsetFetch(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.OffsetFetchRequest)
-	resp := kmsg.NewPtrOffsetFetchResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
 	if req.Version >= fetchGroupsSince {
 		groupsSeen := repeats[string]{}
 		for i := range req.Groups {

@@ -30,8 +30,7 @@ const (
 
 func (s *Server) handleFindCoordinator(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.FindCoordinatorRequest)
-	resp := kmsg.NewPtrFindCoordinatorResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.FindCoordinatorResponse)
 	keys := req.CoordinatorKeys
 	if req.Version < coordinatorKeysSince {
 		keys = []string{req.CoordinatorKey}

@@ -27,8 +27,7 @@ const (
 
 func (s *Server) handleJoinGroup(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.JoinGroupRequest)
-	resp := kmsg.NewPtrJoinGroupResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.JoinGroupResponse)
 	join := groups.Join{
 		Group: req.Group, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID),
 		SessionMillis: req.SessionTimeoutMillis, RebalanceMillis: req.RebalanceTimeoutMillis,

@@ -19,8 +19,7 @@ import (
 
 func (s *Server) handleHeartbeat(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.HeartbeatRequest)
-	resp := kmsg.NewPtrHeartbeatResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.HeartbeatResponse)
 	a, err := callGroupCoordinator[*groups.Done](ctx, s, r, OpRead, groups.Heartbeat{Sender: groups.Sender{
 		Group: req.Group, Generation: req.Generation, Member: req.MemberID, Instance: stringOrEmpty(req.InstanceID),
 	}})

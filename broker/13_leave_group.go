@@ -17,8 +17,7 @@ const leaveMembersSince = 3
 
 func (s *Server) handleLeaveGroup(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.LeaveGroupRequest)
-	resp := kmsg.NewPtrLeaveGroupResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.LeaveGroupResponse)
 	leave := groups.Leave{Group: req.Group}
 	if req.Version < leaveMembersSince {
 		leave.Members = []groups.LeavingMember{{Member: req.MemberID}}

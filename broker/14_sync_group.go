@@ -20,8 +20,7 @@ const syncProtocolSince = 5
 
 func (s *Server) handleSyncGroup(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.SyncGroupRequest)
-	resp := kmsg.NewPtrSyncGroupResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.SyncGroupResponse)
 	sync := groups.Sync{
 		Sender: groups.Sender{
 			Group:      req.Group,

@@ -20,8 +20,7 @@ const describeNotFoundSince = 6
 
 func (s *Server) handleDescribeGroups(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeGroupsRequest)
-	resp := kmsg.NewPtrDescribeGroupsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeGroupsResponse)
 	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		g.Group = id

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleListGroups(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListGroupsRequest)
-	resp := kmsg.NewPtrListGroupsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ListGroupsResponse)
 	listed, err := s.deps.Groups.List(ctx)
 	if err != nil {
 		resp.ErrorCode = r.errorCode(err)

@@ -20,8 +20,7 @@ import (
 
 func (s *Server) handleSASLHandshake(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.SASLHandshakeRequest)
-	resp := kmsg.NewPtrSASLHandshakeResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.SASLHandshakeResponse)
 	ses := r.conn.session
 	cannotReauthenticate := ses != nil && ses.user != "" && (ses.expires.IsZero() || req.Version == 0)
 	if ses == nil || ses.exchange != nil || cannotReauthenticate {

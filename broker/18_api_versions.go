@@ -29,8 +29,7 @@ var softwareName = regexp.MustCompile(`^[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9]
 
 func (s *Server) handleAPIVersions(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.ApiVersionsRequest)
-	resp := kmsg.NewPtrApiVersionsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ApiVersionsResponse)
 	if req.Version >= apiVersionsSoftware &&
 		!(softwareName.MatchString(req.ClientSoftwareName) && softwareName.MatchString(req.ClientSoftwareVersion)) {
 		resp.ErrorCode = r.errorCode(messages.ErrInvalidRequest)

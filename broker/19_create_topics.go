@@ -60,8 +60,7 @@ func extractMirrorInfo(src []byte) ([]byte, map[int]messages.TopicID, error) {
 
 func (s *Server) handleCreateTopics(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.CreateTopicsRequest)
-	resp := kmsg.NewPtrCreateTopicsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
 	cmd := messages.CreateTopics{ValidateOnly: req.ValidateOnly}
 	items := make([]messages.Item, len(req.Topics))
 	var sent []int // for each topic in cmd, its index in items

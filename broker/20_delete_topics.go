@@ -22,8 +22,7 @@ const (
 
 func (s *Server) handleDeleteTopics(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DeleteTopicsRequest)
-	resp := kmsg.NewPtrDeleteTopicsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DeleteTopicsResponse)
 	if req.Version < deleteTopicIDs {
 		for _, name := range req.TopicNames {
 			req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})

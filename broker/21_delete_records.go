@@ -22,8 +22,7 @@ func (s *Server) handleDeleteRecords(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DeleteRecordsRequest)
 	ctx, cancel := context.WithTimeoutCause(ctx, clampTimeout(millis(req.TimeoutMillis)), messages.ErrTimedOut)
 	defer cancel()
-	resp := kmsg.NewPtrDeleteRecordsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DeleteRecordsResponse)
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		rt := kmsg.NewDeleteRecordsResponseTopic()

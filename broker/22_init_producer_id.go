@@ -32,8 +32,7 @@ type producerIDs struct {
 
 func (s *Server) handleInitProducerID(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.InitProducerIDRequest)
-	resp := kmsg.NewPtrInitProducerIDResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.InitProducerIDResponse)
 	if req.TransactionalID != nil {
 		p, err := s.initTxn(ctx, r, req)
 		resp.ErrorCode = txnErrorCode(r, err, initProducerFenced, 0)

@@ -19,8 +19,7 @@ import (
 
 func (s *Server) handleOffsetForLeaderEpoch(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.OffsetForLeaderEpochRequest)
-	resp := kmsg.NewPtrOffsetForLeaderEpochResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 	for i := range req.Topics {
 		t := &req.Topics[i]
 		rt := kmsg.NewOffsetForLeaderEpochResponseTopic()

@@ -29,8 +29,7 @@ const (
 
 func (s *Server) handleAddPartitionsToTxn(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AddPartitionsToTxnRequest)
-	resp := kmsg.NewPtrAddPartitionsToTxnResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AddPartitionsToTxnResponse)
 	if req.Version >= addPartitionsBatched {
 		if !s.allowedCluster(r, OpClusterAction) {
 			resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)

@@ -24,8 +24,7 @@ const (
 
 func (s *Server) handleAddOffsetsToTxn(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AddOffsetsToTxnRequest)
-	resp := kmsg.NewPtrAddOffsetsToTxnResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AddOffsetsToTxnResponse)
 	resp.ErrorCode = txnErrorCode(r, s.addOffsetsToTxn(ctx, r, req), addOffsetsFenced, addOffsetsAbortable)
 	return respond(resp)
 }

@@ -23,8 +23,7 @@ const (
 
 func (s *Server) handleEndTxn(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.EndTxnRequest)
-	resp := kmsg.NewPtrEndTxnResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.EndTxnResponse)
 	end := txns.End{
 		Txn:      txns.Txn(req.TransactionalID),
 		Producer: txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch},

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleWriteTxnMarkers(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.WriteTxnMarkersRequest)
-	resp := kmsg.NewPtrWriteTxnMarkersResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.WriteTxnMarkersResponse)
 	markers := make([]txns.Marker, 0, len(req.Markers))
 	partitions := 0
 	for i := range req.Markers {

@@ -28,8 +28,7 @@ const (
 
 func (s *Server) handleTxnOffsetCommit(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.TxnOffsetCommitRequest)
-	resp := kmsg.NewPtrTxnOffsetCommitResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.TxnOffsetCommitResponse)
 	producer := txns.Producer{ID: req.ProducerID, Epoch: req.ProducerEpoch}
 	commit := groups.Commit{
 		Sender: groups.Sender{

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleDescribeACLs(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeACLsRequest)
-	resp := kmsg.NewPtrDescribeACLsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeACLsResponse)
 	filter := messages.ACLFilter{
 		Type: messages.ACLResourceType(req.ResourceType), Pattern: messages.ACLPattern(req.ResourcePatternType),
 		Name:      req.ResourceName,

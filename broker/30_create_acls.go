@@ -14,8 +14,7 @@ import (
 
 func (s *Server) handleCreateACLs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.CreateACLsRequest)
-	resp := kmsg.NewPtrCreateACLsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.CreateACLsResponse)
 	items := make([]messages.Item, len(req.Creations))
 	if err := s.checkACLAccess(r, OpAlter); err != nil {
 		failAll(items, err)

@@ -14,8 +14,7 @@ import (
 
 func (s *Server) handleDeleteACLs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DeleteACLsRequest)
-	resp := kmsg.NewPtrDeleteACLsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DeleteACLsResponse)
 	items := make([]messages.Item, len(req.Filters))
 	if err := s.checkACLAccess(r, OpAlter); err != nil {
 		failAll(items, err)

@@ -28,8 +28,7 @@ import (
 
 func (s *Server) handleDescribeConfigs(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeConfigsRequest)
-	resp := kmsg.NewPtrDescribeConfigsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeConfigsResponse)
 	type resource struct {
 		kind kmsg.ConfigResourceType
 		name string

@@ -21,8 +21,7 @@ import (
 
 func (s *Server) handleAlterConfigs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterConfigsRequest)
-	resp := kmsg.NewPtrAlterConfigsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterConfigsResponse)
 	changes := make([]messages.ResourceChange, len(req.Resources))
 	for i, res := range req.Resources {
 		changes[i] = messages.ResourceChange{Type: messages.ResourceType(res.ResourceType), Name: res.ResourceName}

@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleAlterReplicaLogDirs(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterReplicaLogDirsRequest)
-	resp := kmsg.NewPtrAlterReplicaLogDirsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterReplicaLogDirsResponse)
 	img := s.image()
 	own := s.logDir().Path
 	at := map[string]int{}

@@ -39,8 +39,7 @@ func (s *Server) logDir() LogDir {
 
 func (s *Server) handleDescribeLogDirs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeLogDirsRequest)
-	resp := kmsg.NewPtrDescribeLogDirsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeLogDirsResponse)
 	if !s.allowedCluster(r, OpDescribe) {
 		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)

@@ -18,8 +18,7 @@ import (
 
 func (s *Server) handleSASLAuthenticate(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.SASLAuthenticateRequest)
-	resp := kmsg.NewPtrSASLAuthenticateResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.SASLAuthenticateResponse)
 	ses := r.conn.session
 	if ses == nil || ses.exchange == nil {
 		text := "SaslAuthenticate request received after successful authentication"

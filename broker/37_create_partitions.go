@@ -18,8 +18,7 @@ const createPartitionsThrottled = 3 // first version with THROTTLING_QUOTA_EXCEE
 
 func (s *Server) handleCreatePartitions(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.CreatePartitionsRequest)
-	resp := kmsg.NewPtrCreatePartitionsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.CreatePartitionsResponse)
 	img := s.image()
 	cmd := messages.CreatePartitions{ValidateOnly: req.ValidateOnly}
 	items := make([]messages.Item, len(req.Topics))

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleDeleteGroups(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DeleteGroupsRequest)
-	resp := kmsg.NewPtrDeleteGroupsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DeleteGroupsResponse)
 	for _, id := range req.Groups {
 		g := kmsg.NewDeleteGroupsResponseGroup()
 		g.Group = id

@@ -34,8 +34,7 @@ const (
 
 func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ElectLeadersRequest)
-	resp := kmsg.NewPtrElectLeadersResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ElectLeadersResponse)
 	if !s.allowedCluster(r, OpAlter) {
 		resp.ErrorCode = r.errorCode(messages.ErrClusterNotAuthorized)
 		return respond(resp)
@@ -87,8 +86,7 @@ func (s *Server) handleElectLeaders(ctx context.Context, r *request) reply {
 }
 
 func invalidElectionResponse(r *request, req *kmsg.ElectLeadersRequest) reply {
-	resp := kmsg.NewPtrElectLeadersResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ElectLeadersResponse)
 	err := fmt.Errorf("%w: election type %d", messages.ErrInvalidRequest, req.ElectionType)
 	resp.ErrorCode = r.errorCode(err)
 	for _, t := range req.Topics {

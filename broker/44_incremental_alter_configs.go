@@ -15,8 +15,7 @@ import (
 
 func (s *Server) handleIncrementalAlterConfigs(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.IncrementalAlterConfigsRequest)
-	resp := kmsg.NewPtrIncrementalAlterConfigsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
 	changes := make([]messages.ResourceChange, len(req.Resources))
 	for i, res := range req.Resources {
 		changes[i] = messages.ResourceChange{Type: messages.ResourceType(res.ResourceType), Name: res.ResourceName}

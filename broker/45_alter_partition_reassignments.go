@@ -19,8 +19,7 @@ import (
 
 func (s *Server) handleAlterPartitionAssignments(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterPartitionAssignmentsRequest)
-	resp := kmsg.NewPtrAlterPartitionAssignmentsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterPartitionAssignmentsResponse)
 	resp.AllowReplicationFactorChange = req.AllowReplicationFactorChange
 	if !s.allowedCluster(r, OpAlter) {
 		err := r.deniedCluster(OpAlter)

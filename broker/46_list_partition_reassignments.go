@@ -18,8 +18,7 @@ import (
 
 func (s *Server) handleListPartitionReassignments(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListPartitionReassignmentsRequest)
-	resp := kmsg.NewPtrListPartitionReassignmentsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ListPartitionReassignmentsResponse)
 	if !s.allowedCluster(r, OpDescribe) {
 		err := r.deniedCluster(OpDescribe)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)

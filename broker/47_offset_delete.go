@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleOffsetDelete(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.OffsetDeleteRequest)
-	resp := kmsg.NewPtrOffsetDeleteResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.OffsetDeleteResponse)
 	del := groups.DeleteOffsets{Group: req.Group}
 	img := s.image()
 	topics := make([]resolvedTopic, len(req.Topics))

@@ -20,8 +20,7 @@ import (
 
 func (s *Server) handleDescribeClientQuotas(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeClientQuotasRequest)
-	resp := kmsg.NewPtrDescribeClientQuotasResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeClientQuotasResponse)
 	err := checkQuotaFilter(req)
 	if !s.allowedCluster(r, OpDescribeConfigs) {
 		err = r.deniedCluster(OpDescribeConfigs)

@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleAlterClientQuotas(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterClientQuotasRequest)
-	resp := kmsg.NewPtrAlterClientQuotasResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterClientQuotasResponse)
 	items := make([]messages.Item, len(req.Entries))
 	var sent []int
 	cmd := messages.AlterClientQuotas{ValidateOnly: req.ValidateOnly}

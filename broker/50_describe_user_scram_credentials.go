@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleDescribeUserScramCredentials(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeUserSCRAMCredentialsRequest)
-	resp := kmsg.NewPtrDescribeUserSCRAMCredentialsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeUserSCRAMCredentialsResponse)
 	if !s.allowedCluster(r, OpDescribe) {
 		err := r.deniedCluster(OpDescribe)
 		resp.ErrorCode, resp.ErrorMessage = r.errorCode(err), errorText(err)

@@ -19,8 +19,7 @@ import (
 
 func (s *Server) handleAlterUserScramCredentials(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterUserSCRAMCredentialsRequest)
-	resp := kmsg.NewPtrAlterUserSCRAMCredentialsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterUserSCRAMCredentialsResponse)
 	var cmd messages.AlterScram
 	for _, d := range req.Deletions {
 		cmd.Changes = append(cmd.Changes, messages.ScramChange{

@@ -15,8 +15,7 @@ import (
 
 func (s *Server) handleUpdateFeatures(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.UpdateFeaturesRequest)
-	resp := kmsg.NewPtrUpdateFeaturesResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.UpdateFeaturesResponse)
 	cmd := messages.UpdateFeatures{ValidateOnly: req.ValidateOnly}
 	for _, u := range req.FeatureUpdates {
 		typ := messages.UpgradeType(u.UpgradeType)

@@ -20,8 +20,7 @@ const (
 
 func (s *Server) handleDescribeCluster(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeClusterRequest)
-	resp := kmsg.NewPtrDescribeClusterResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeClusterResponse)
 	resp.ControllerID = -1
 	resp.ClusterAuthorizedOperations = noOperations
 	resp.EndpointType = endpointBrokers

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleDescribeProducers(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeProducersRequest)
-	resp := kmsg.NewPtrDescribeProducersResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeProducersResponse)
 	img := s.image()
 	seen := repeats[messages.TopicPartition]{}
 	for i := range req.Topics {

@@ -15,8 +15,7 @@ import (
 
 func (s *Server) handleUnregisterBroker(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.UnregisterBrokerRequest)
-	resp := kmsg.NewPtrUnregisterBrokerResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.UnregisterBrokerResponse)
 	err := r.deniedCluster(OpAlter)
 	if s.allowed(r, OpAlter, KindCluster, ClusterResourceName) {
 		err = s.submitToController(ctx, r, 0, messages.UnregisterNode{ID: messages.NodeID(req.BrokerID)}).Err

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleDescribeTransactions(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeTransactionsRequest)
-	resp := kmsg.NewPtrDescribeTransactionsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeTransactionsResponse)
 	for _, id := range limitRepeats(req.TransactionalIDs) {
 		state := kmsg.NewDescribeTransactionsResponseTransactionState()
 		state.TransactionalID = id

@@ -22,8 +22,7 @@ const listTransactionsPattern = 2
 
 func (s *Server) handleListTransactions(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListTransactionsRequest)
-	resp := kmsg.NewPtrListTransactionsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ListTransactionsResponse)
 	states := map[txns.Status]bool{}
 	ids := make(map[int64]bool)
 	for _, name := range req.StateFilters {

@@ -23,8 +23,7 @@ const clientMemberIDSince = 1
 
 func (s *Server) handleConsumerGroupHeartbeat(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ConsumerGroupHeartbeatRequest)
-	resp := kmsg.NewPtrConsumerGroupHeartbeatResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ConsumerGroupHeartbeatResponse)
 	heartbeat := groups.ConsumerHeartbeat{
 		Group: req.Group, Member: req.MemberID, Epoch: req.MemberEpoch, Instance: stringOrEmpty(req.InstanceID),
 		Rack:            stringOrEmpty(req.RackID),

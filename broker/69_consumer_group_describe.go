@@ -26,8 +26,7 @@ const (
 
 func (s *Server) handleConsumerGroupDescribe(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ConsumerGroupDescribeRequest)
-	resp := kmsg.NewPtrConsumerGroupDescribeResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ConsumerGroupDescribeResponse)
 	img := s.image()
 	for _, id := range limitRepeats(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()

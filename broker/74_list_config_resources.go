@@ -18,8 +18,7 @@ import (
 
 func (s *Server) handleListConfigResources(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.ListConfigResourcesRequest)
-	resp := kmsg.NewPtrListConfigResourcesResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ListConfigResourcesResponse)
 	types := req.ResourceTypes
 	switch {
 	case req.Version == 0:

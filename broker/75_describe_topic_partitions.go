@@ -19,8 +19,7 @@ const describePartitionsMax = 2000
 
 func (s *Server) handleDescribeTopicPartitions(_ context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeTopicPartitionsRequest)
-	resp := kmsg.NewPtrDescribeTopicPartitionsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeTopicPartitionsResponse)
 	left := min(describePartitionsMax, max(int(req.ResponsePartitionLimit), 1))
 	if c := req.Cursor; c != nil && !isValidCursor(c, req.Topics) {
 		for _, t := range req.Topics {

@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleShareGroupHeartbeat(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareGroupHeartbeatRequest)
-	resp := kmsg.NewPtrShareGroupHeartbeatResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ShareGroupHeartbeatResponse)
 	a := &groups.ShareHeartbeatResponse{Err: s.checkTopicsVisible(r, req.SubscribedTopicNames)}
 	switch {
 	case !s.allowed(r, OpRead, KindGroup, req.GroupID):

@@ -18,8 +18,7 @@ const shareAssignor = "simple"
 
 func (s *Server) handleShareGroupDescribe(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareGroupDescribeRequest)
-	resp := kmsg.NewPtrShareGroupDescribeResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ShareGroupDescribeResponse)
 	for _, id := range limitRepeats(req.GroupIDs) {
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID = id

@@ -30,8 +30,7 @@ const (
 
 func (s *Server) handleShareFetch(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareFetchRequest)
-	resp := kmsg.NewPtrShareFetchResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ShareFetchResponse)
 	q := s.newShareRequest(r)
 	fetch, err := q.beginFetch(ctx, req)
 	if err != nil {

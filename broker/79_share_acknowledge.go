@@ -17,8 +17,7 @@ import (
 
 func (s *Server) handleShareAcknowledge(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.ShareAcknowledgeRequest)
-	resp := kmsg.NewPtrShareAcknowledgeResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.ShareAcknowledgeResponse)
 	partitions := 0
 	for _, topic := range req.Topics {
 		partitions += len(topic.Partitions)

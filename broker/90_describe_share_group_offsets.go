@@ -19,8 +19,7 @@ import (
 
 func (s *Server) handleDescribeShareGroupOffsets(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DescribeShareGroupOffsetsRequest)
-	resp := kmsg.NewPtrDescribeShareGroupOffsetsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DescribeShareGroupOffsetsResponse)
 	img := s.image()
 	seen := repeats[string]{}
 	for i := range req.Groups {

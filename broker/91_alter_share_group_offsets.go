@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleAlterShareGroupOffsets(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.AlterShareGroupOffsetsRequest)
-	resp := kmsg.NewPtrAlterShareGroupOffsetsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.AlterShareGroupOffsetsResponse)
 	img := s.image()
 	var set []groups.ShareSet
 	for i := range req.Topics {

@@ -16,8 +16,7 @@ import (
 
 func (s *Server) handleDeleteShareGroupOffsets(ctx context.Context, r *request) reply {
 	req := r.body.(*kmsg.DeleteShareGroupOffsetsRequest)
-	resp := kmsg.NewPtrDeleteShareGroupOffsetsResponse()
-	resp.Version = req.Version
+	resp := req.ResponseKind().(*kmsg.DeleteShareGroupOffsetsResponse)
 	img := s.image()
 	topics := make([]resolvedTopic, len(req.Topics))
 	var ids []messages.TopicID
