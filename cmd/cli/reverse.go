@@ -11,6 +11,7 @@ import (
 
 	"kagami/cmd/internal/kafkacli"
 	"kagami/cmd/internal/targetcli"
+	"kagami/fsm/cycle"
 	"kagami/fsm/protection"
 	"kagami/messages"
 )
@@ -77,7 +78,8 @@ func failbackSteps(r *targetcli.Report, here protection.Connection) []protection
 			args = slices.Concat(args, ifSecured)
 			purpose += "; replace the files in capitals with yours"
 		}
-		return protection.Step{Purpose: purpose, Command: source.Command(command, "back", args...)}
+		line := source.Command(command, "back", args...)
+		return protection.Step{Purpose: purpose, Command: line, Cluster: cycle.Source}
 	}
 	return []protection.Step{
 		step("Create a mirror of this cluster on the source, or use the one that it has", "mirror create",

@@ -37,6 +37,17 @@ const (
 	Wait Command = "status --wait"
 )
 
+// RunsOn returns the cluster to which the command connects.
+func (c Command) RunsOn() Cluster {
+	if c == FailBack || c == SwitchBack {
+		return Source
+	}
+	if c == Promote {
+		return Target
+	}
+	return Kagami
+}
+
 // Guard selects positions: those in one of the From states that have all facts of If, and none of Unless.
 type Guard struct {
 	From       []State // nil selects every state

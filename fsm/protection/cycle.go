@@ -67,7 +67,7 @@ func (r *Report) AddFixes(source string) {
 		advice, topics := cycle.Advise(concerned)
 		var lines []string
 		for _, step := range []cycle.Step{advice.Next, advice.Otherwise} {
-			if s := a.render(advice, step, topics); s != nil && !runsOnSource(step.Command) {
+			if s := a.render(advice, step, topics); s != nil && s.Cluster != cycle.Source {
 				lines = append(lines, s.Purpose+". Run: "+s.Command)
 			}
 		}
@@ -103,8 +103,6 @@ func (a adviser) selectReturning(topics, args []string) []string {
 	}
 	return args
 }
-
-func runsOnSource(c cycle.Command) bool { return c == cycle.FailBack || c == cycle.SwitchBack }
 
 // isOfCycle reports whether the advice for the given topics is also the answer to a risk, which may be nil.
 func (a adviser) isOfCycle(risk *Finding, advised []string) bool {
@@ -259,7 +257,7 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 	if topics = advice.Topics(step, a.Report.Cycle, topics); len(topics) == 0 {
 		return nil
 	}
-	out := &Step{Purpose: step.Purpose, When: step.When}
+	out := &Step{Purpose: step.Purpose, When: step.When, Cluster: step.Command.RunsOn()}
 	for _, topic := range topics {
 		if loss := cycle.Decide(a.Report.Cycle[topic], step.Command).GivesUp; loss != "" {
 			out.GivesUpRecords = true
@@ -267,7 +265,7 @@ func (a adviser) render(advice cycle.Advice, step cycle.Step, topics []string) *
 		}
 	}
 	out.Command = a.commandLine(advice, step.Command, topics)
-	if runsOnSource(step.Command) && a.conn.isSecured() {
+	if out.Cluster == cycle.Source && a.conn.isSecured() {
 		out.Purpose += "; replace the files in capitals with yours, which have the TLS and SASL settings"
 	}
 	mayBeHidden := step.Command == cycle.FailBack && a.Report.FailbackMirror == "" && a.conn.isSecured()

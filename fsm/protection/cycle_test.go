@@ -50,6 +50,18 @@ func TestStepsNameTheirDestinationAndTheirTopics(t *testing.T) {
 	}
 }
 
+func TestStepConnectsToItsCluster(t *testing.T) {
+	report := &Report{Target: &Target{Address: "c:1"}, Cycle: cycle.Positions{"x": {State: cycle.OnKagami}}}
+	a := adviser{View: View{Source: "a:1", Report: report}, conn: Connection{Bootstrap: "b:1"}}
+	options := map[cycle.Cluster]string{cycle.Source: "-b a:1", cycle.Kagami: "-b b:1", cycle.Target: "--target c:1"}
+	for _, c := range []cycle.Command{cycle.Reverse, cycle.Retire, cycle.FailBack, cycle.SwitchBack, cycle.Promote} {
+		step := a.render(cycle.Advice{}, cycle.Step{Command: c}, []string{"x"})
+		for cluster, option := range options {
+			require.Equal(t, cluster == step.Cluster, strings.Contains(step.Command, option), step.Command)
+		}
+	}
+}
+
 func TestMirrorIsNotProtectedWhileSomeTopicsReturn(t *testing.T) {
 	for state, want := range map[cycle.State]SituationName{
 		cycle.ReturnReady: ReadyToSwitch, cycle.Returned: NoStandby,

@@ -52,6 +52,8 @@ type Situation struct {
 type Step struct {
 	Purpose string `json:"purpose"` // without a final period
 	Command string `json:"command"` // for a POSIX shell
+	// Cluster is the one to which the command connects.
+	Cluster cycle.Cluster `json:"cluster"`
 	// When is the condition under which the step is right.
 	When cycle.Condition `json:"when"`
 	// GivesUpRecords means that the command may lose acknowledged records, or move them to the quarantine.
@@ -153,7 +155,8 @@ type adviser struct {
 }
 
 func (a adviser) step(when cycle.Condition, purpose, command string, args ...string) *Step {
-	return &Step{When: when, Purpose: purpose, Command: a.conn.Command(command, a.Mirror, args...)}
+	line := a.conn.Command(command, a.Mirror, args...)
+	return &Step{When: when, Purpose: purpose, Command: line, Cluster: cycle.Kagami}
 }
 
 // selected returns the arguments that limit a command to the topics of the view.
@@ -279,7 +282,7 @@ func (a adviser) atRisk(s Situation, lead *Finding) Situation {
 			append(args, a.selected()...)...)
 	case lead.Kind == KindEarlyRemoval:
 		s.Next = &Step{
-			When: cycle.Mistake, Command: a.conn.Command("quarantine list", ""),
+			When: cycle.Mistake, Command: a.conn.Command("quarantine list", ""), Cluster: cycle.Kagami,
 			Purpose: "If that was a mistake, find the records, and follow docs/how-to/restore-from-quarantine.md",
 		}
 	case lead.Kind == KindSkipped && named:
