@@ -71,7 +71,7 @@ func (o *operator) withTargetLogin(line commandLine) commandLine {
 		return line + commandLine(" --target-config "+o.destinationOf(line).login)
 	case line.option("--target-config") == "FILE":
 		follower := o.source()
-		if services := o.selectedBy(line); len(services) > 0 && services[0].writer == follower {
+		if everyService(o.selectedBy(line), func(s *service) bool { return s.retired || s.writer == follower }) {
 			follower = o.formerSource()
 		}
 		return commandLine(strings.Replace(string(line), "FILE", follower.login, 1))

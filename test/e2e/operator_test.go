@@ -263,6 +263,7 @@ func (o *operator) take(step *protection.Step, limit time.Duration) {
 		o.failedAt = cmp.Or(o.failedAt, time.Now())
 		require.NotEqual(o.t, killed, result.code, "the advised command does not end: %s", line)
 		require.Less(o.t, began.Sub(o.failedAt), failingMax, "the advised command keeps failing: %s", line)
+		o.abortHanging(result.Refusals)
 		o.runFor(3 * time.Second)
 		if excuse := o.excuse(step, result); excuse != "" {
 			o.logf("excused, because %s", excuse)

@@ -5,8 +5,12 @@ package e2e
 import (
 	"context"
 	"errors"
+	"regexp"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -65,6 +69,31 @@ func (s *service) runTransaction(ctx context.Context, cl *kgo.Client, end kgo.Tr
 	s.acknowledge(records...)
 	return nil
 }
+
+// abortHanging follows the advice of a refusal. A broker that loses power can forget a transaction whose records it
+// keeps, and that never times out.
+func (o *operator) abortHanging(refusals []string) {
+	for _, c := range o.clusters {
+		if !strings.Contains(strings.Join(refusals, " "), "have open transactions on the target "+c.address) {
+			continue
+		}
+		transaction := func(args ...string) string {
+			args = slices.Concat([]string{"transaction", "-b", c.address}, c.connection("-b", "--command-config"), args)
+			result, err := Run(o.ctx, "kagami", args...)
+			require.NoError(o.t, err)
+			return result.Stdout
+		}
+		for _, s := range o.live() {
+			for _, row := range hangingRow.FindAllStringSubmatch(transaction("list", s.topic), -1) {
+				o.logf("%s has a hanging transaction on %s, which is aborted", s.topic, c.Name)
+				transaction("abort", s.topic, "--yes", "--partition", row[1], "--start-offset", row[2])
+			}
+		}
+	}
+}
+
+// hangingRow matches the partition and the start offset in a line of "kagami transaction list".
+var hangingRow = regexp.MustCompile(`(?m)^ *(\d+) +(\d+) .* Hanging`)
 
 // crash ends an application without a further request. If it has transactions, it leaves one open.
 func (o *operator) crash(s *service) {
