@@ -223,7 +223,8 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 		a.start()
 		await(protection.SourceIsBack, "the source is back.",
 			"kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
-		require.NotContains(t, b.kagami(exitFailed, "", "status"), "kagami retire")
+		require.Regexp(t, `(?s)kagami mirror create .*no longer need protection, retire them:\n +kagami retire`,
+			b.kagami(exitFailed, "", "status"), "the way back comes first")
 		a.createMirrorOf(b)
 		b.awaitStatus(exitFailed, "kagami mirror start -b "+a.address+" --mirror m --topics t\n")
 		a.mustRunTool("--start --topics t --wait")
