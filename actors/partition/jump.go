@@ -206,7 +206,8 @@ func (h *Handle) Distance(from, to int64) int64 {
 	state := h.replica.State()
 	d := distance{from: from, to: to, logStart: state.LogStart, generation: state.Generation}
 	if last := h.distance.Load(); last != nil {
-		if d.offsets = last.offsets; d == *last {
+		d.offsets = last.offsets
+		if d == *last {
 			return d.offsets
 		}
 	}

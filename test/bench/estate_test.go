@@ -214,7 +214,8 @@ func (b *targets) startEstate(t *testing.T, topics []string, nodes int, program 
 		c:     startBrokersWith(t, kafka.Options{Brokers: 1, ClusterID: kafka.OtherClusterID}),
 		nodes: startProgram(t, program, nodes, nil),
 	}
-	if e.program = program; program != "" {
+	e.program = program
+	if program != "" {
 		e.name = "Baseline with " + e.name
 	}
 	b.fillEstate(t, e.a, topics)
