@@ -121,6 +121,9 @@ func Open(opts Options) (*Store, error) {
 	s.completeFrom = s.version
 	s.SetLimits(Limits{RetentionMillis: 1<<63 - 1, DeletedBytesMax: -1})
 	files, err := opts.FS.ReadDir(s.dir)
+	if err == nil { // a killed process may have published an entry without a sync
+		err = opts.FS.SyncDir(s.dir)
+	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("open quarantine: %w", err)
 	}

@@ -45,10 +45,16 @@ func (f *fixture) Now() time.Time { return f.now }
 // records and is a minute newer than the previous one.
 func newFixture(t *testing.T, batches int) *fixture {
 	t.Helper()
-	g := &fixture{t: t, fs: faultfs.New(), now: time.UnixMilli(100 * hourMillis)}
+	disk := faultfs.New()
+	g := &fixture{t: t, fs: disk, now: time.UnixMilli(100 * hourMillis)}
 	m, err := persistence.Open(t.Context(), "/data", persistence.Options{FS: g.fs, FlushInterval: -1})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, m.Close()) })
+	t.Cleanup(func() {
+		err := m.Close()
+		if !disk.Crashed() {
+			require.NoError(t, err)
+		}
+	})
 	g.log, err = m.Create(t.Context(), info, persistence.Config{SegmentBytes: 1000})
 	require.NoError(t, err)
 	g.reopen()
@@ -161,6 +167,22 @@ func TestTransactionOutcomeMayArriveAfterTheRemoval(t *testing.T) {
 	require.NoError(t, g.Resolve(g.log, info.Key, 0))
 	g.reopen()
 	require.Equal(t, []int64{0, 3}, g.committedOffsets(id))
+}
+
+// The repeated Keep finds the entry, and the log is truncated afterwards.
+func TestEntryThatAKilledProcessHasPublishedSurvivesAPowerLoss(t *testing.T) {
+	g := newFixture(t, 20)
+	id := g.keep(messages.RemovalSourceGap, 0, 40)
+	published := filepath.Join(g.dir, id)
+	staged := published + ".new" + deletedSuffix
+	require.NoError(t, errors.Join(g.fs.Rename(published, staged), g.fs.SyncDir(g.dir), g.fs.Rename(staged, published)))
+	g.reopen()
+	g.keep(messages.RemovalSourceGap, 0, 40)
+
+	g.fs = g.fs.Restart(faultfs.LoseUnsynced, nil)
+	g.reopen()
+	require.Len(t, g.List(), 1)
+	require.Equal(t, offsetRange(0, 40), g.committedOffsets(id))
 }
 
 func TestEvictionSkipsAnEntryThatHasJustBeenDropped(t *testing.T) {
