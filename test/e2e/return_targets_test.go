@@ -147,7 +147,7 @@ func TestReturnFaultsOfUnusualTargets(t *testing.T) {
 		t.Cleanup(func() { _ = load.Stop() })
 		w.startReturn(name, "--topics", name, "--replication-factor", "1", acceptAnyRisk,
 			w.targetConfig("bootstrap.servers="+link.Addr()))
-		w.switchBack(name)
+		w.switchOverAtOnce(name)
 		require.Error(t, load.Stop(), "Kagami must reject writes after the return")
 		require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, name))
 	})
