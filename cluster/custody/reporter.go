@@ -16,7 +16,6 @@ import (
 const (
 	// reportPatience is the longest that a request waits for the controller to record its notice.
 	reportPatience = time.Second
-	gatherTime     = 250 * time.Millisecond
 	recordTimeout  = 10 * time.Second
 	noticesInEvent = 200
 )
@@ -67,7 +66,7 @@ func (r *Reporter) run(ctx context.Context) {
 			return
 		case done = <-r.flushes:
 		case <-cfg.Store.Noticed():
-			done = r.gather(ctx)
+			done = make(chan struct{})
 		}
 		for err := r.report(ctx); err != nil; err = r.report(ctx) {
 			cfg.Log.Debug("cannot record removals for the audit; will retry", zap.Error(err))
@@ -77,19 +76,6 @@ func (r *Reporter) run(ctx context.Context) {
 			}
 		}
 		close(done)
-	}
-}
-
-// gather lets further notices arrive, because each event is a change of the metadata. A flush ends the wait. It returns
-// the channel to close after the pass.
-func (r *Reporter) gather(ctx context.Context) chan struct{} {
-	ctx, cancel := context.WithTimeoutCause(ctx, gatherTime, messages.ErrTimedOut)
-	defer cancel()
-	select {
-	case done := <-r.flushes:
-		return done
-	case <-ctx.Done():
-		return make(chan struct{})
 	}
 }
 

@@ -379,11 +379,9 @@ func TestAuditShowsTruncations(t *testing.T) {
 			return errors.Join(err, errors.New("no truncation of 7 records"))
 		})
 		requireAuditMatchesLiveState(t, q, back, "MIRRORING", "MIRRORING")
-		testkit.Eventually(t, func() bool { // a node gathers its removals before it reports them
-			_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
-			return strings.Contains(out, "start by User:ANONYMOUS (1 topic, 2 partitions, 7 records removed")
-		}, "the removal in the audit")
-		_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
+		_, out, _ := runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka())
+		require.Regexp(t, `start by User:ANONYMOUS \(1 topic, 2 partitions, 7 records removed`, out)
+		_, out, _ = runKagami(t, "audit", "--mirror", "m", "--bootstrap-server", p.Src.Kafka(), "--events")
 		require.Contains(t, out, `truncated="7 records, `)
 	})
 }
