@@ -23,11 +23,14 @@ func (w worker) withDiskSlot(ctx context.Context, f func() error) error {
 
 // The truncations of starting partitions share journal messages and syncs, so more at a time are faster. But they hold
 // up the journal on every replica, and a node whose heartbeats take 2 s gives up its leaderships. The limit therefore
-// grows only while the replica needs less than truncationTimeMax.
+// grows only while the slowest replica needs less than truncationTimeMax, including the 250 ms between its reports.
 const (
 	truncationsMin    = 4
 	truncationsMax    = 64
-	truncationTimeMax = 500 * time.Millisecond
+	truncationTimeMax = 750 * time.Millisecond
+	// A replica that takes longer than followerWaitMax has given up its leaderships anyway.
+	followerWaitMax      = 2 * time.Second
+	followerPollInterval = 25 * time.Millisecond
 )
 
 // truncationSlots limits how many starting partitions of a node truncate their logs at a time.
@@ -78,13 +81,30 @@ func (s *replicaSink) truncateInTurn(
 	return truncation, err
 }
 
-// withTruncationSlot is like withDiskSlot. f stores in took how long it has waited for the replicas.
+// withTruncationSlot is like withDiskSlot. f stores in took how long it has waited for the local replica. The slot is
+// kept until the others have followed, or a fast node would queue up work for a slow one.
 func (w worker) withTruncationSlot(ctx context.Context, took *atomic.Int64, f func() error) error {
 	select {
 	case w.manager.truncationSlots.taken <- struct{}{}:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	defer func() { w.manager.truncationSlots.release(time.Duration(took.Load())) }()
-	return w.withDiskSlot(ctx, f)
+	err := w.withDiskSlot(ctx, f)
+	w.manager.truncationSlots.release(time.Duration(took.Load()) + w.awaitFollowers(ctx))
+	return err
+}
+
+// awaitFollowers returns how long it has waited for the replicas that are in sync to apply the latest truncation.
+func (w worker) awaitFollowers(ctx context.Context) (waited time.Duration) {
+	cfg := &w.manager.config
+	if cfg.Convergence == nil {
+		return 0
+	}
+	for began := cfg.Clock.Now(); waited < followerWaitMax; waited = cfg.Clock.Now().Sub(began) {
+		c := cfg.Convergence(w.tp, waited)
+		if c.InSyncTruncated >= c.InSync || cfg.Clock.Sleep(ctx, followerPollInterval) != nil {
+			break
+		}
+	}
+	return waited
 }
