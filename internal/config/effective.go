@@ -108,20 +108,13 @@ func BrokerMap(dynamic, static map[string]string) map[string]string {
 type Values struct {
 	set    *Set
 	values map[string]string
+	node   map[string]string // has the synonyms of the keys that values lacks
 }
 
 // TopicValues returns a topic's effective configs. Topic values override node values (see
-// [BrokerMap]), which override the defaults.
+// [BrokerMap]), which override the defaults. The result refers to both maps.
 func TopicValues(topic, node map[string]string) Values {
-	out := make(map[string]string, len(topicSet.names))
-	own := []Layer{{SourceTopic, topic}}
-	broker := []Layer{{SourceStatic, node}}
-	for _, name := range topicSet.names {
-		if c := topicSet.Candidates(name, own, broker)[0]; c.Value != nil {
-			out[name] = *c.Value
-		}
-	}
-	return Values{set: topicSet, values: out}
+	return Values{set: topicSet, values: topic, node: node}
 }
 
 // MirrorValues reads the configs of a mirror.
@@ -139,6 +132,13 @@ func BrokerValues(dynamic, static map[string]string) Values {
 func (v Values) String(name string) string {
 	if s, ok := v.values[name]; ok {
 		return s
+	}
+	if d := v.set.Lookup(name); d != nil {
+		for _, syn := range d.Synonyms {
+			if s, ok := v.node[syn.Name]; ok {
+				return multiply(s, syn.Factor)
+			}
+		}
 	}
 	return v.defaultValue(name)
 }
