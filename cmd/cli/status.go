@@ -27,7 +27,7 @@ const (
 	statusFreshFor = 15 * time.Second       // how old the last reading of --wait may be
 	pollInterval   = 500 * time.Millisecond // pause between the polls of a command that waits
 	// A status costs the nodes time for every partition, so --wait pauses for longer if there are many.
-	statusPausePerPartition = 250 * time.Microsecond
+	statusPausePerPartition = 500 * time.Microsecond
 	statusPauseMax          = 5 * time.Second
 )
 
