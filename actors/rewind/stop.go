@@ -92,7 +92,7 @@ func (s *session) decide(ctx context.Context, stoppedAt int64) (decision, error)
 		s.warnings = append(s.warnings, protection.Finding{
 			Kind: protection.KindInexact, Groups: live, For: slices.Sorted(maps.Keys(d.Partial)),
 			Text: "offsets may not have returned, because members ran here during the rewind; " +
-				"stop them, and run kagami group reset --as-of " + format(at),
+				"stop them, and run kagami group reset " + protection.ThisCluster + " --as-of " + format(at),
 		})
 	}
 	s.decided[stoppedAt] = d

@@ -84,10 +84,7 @@ func (r reportPage) printDenials(w io.Writer) {
 	default:
 		printf(w, "\nWarning: if the target has these ACLs of the source, they deny writes there too:\n")
 	}
-	command := "kagami acl remove --bootstrap-server " + escape.Shell(r.conn.Bootstrap)
-	if r.conn.CommandConfig != "" {
-		command += " --command-config " + escape.Shell(r.conn.CommandConfig)
-	}
+	command := "kagami acl remove " + r.conn.LongOptions()
 	for _, d := range denials {
 		printf(w, "  %s\n", escape.OneLine(d.ACL))
 		if r.Target == "" {
@@ -95,7 +92,7 @@ func (r reportPage) printDenials(w io.Writer) {
 		}
 	}
 	if more > 0 {
-		printf(w, "  and %d more; to see all ACLs, run: kagami acl list\n", more)
+		printf(w, "  and %d more; to see all ACLs, run: %s\n", more, r.conn.Command("acl list", ""))
 	}
 }
 

@@ -22,6 +22,11 @@ func (c Connection) options() []string {
 	return []string{"-b", c.Bootstrap, "--command-config", c.CommandConfig}
 }
 
+// LongOptions returns the connection's options for a shell, in the form that Kafka's tools accept too.
+func (c Connection) LongOptions() string {
+	return shellWords("--bootstrap-server", c.options()[1:])
+}
+
 // Command returns the line that runs a kagami command on a mirror of this cluster.
 func (c Connection) Command(command, mirror string, args ...string) string {
 	if mirror != "" {
@@ -33,23 +38,26 @@ func (c Connection) Command(command, mirror string, args ...string) string {
 	return CommandLine(command, append(c.options(), args...)...)
 }
 
-// The commands that connect to a cluster and that messages recommend, as regular expressions.
-const (
-	mirrorCommands = `check|status|failover|switchover|reverse|retire|waive|verify|audit|drill|target (?:add|status|wait|remove)|` +
-		`mirror (?:alter|describe|start|pause|resume|recover|delete)`
-	otherCommands = `kafka-configs|(?:acl|user|quota|group|topic|quarantine) [a-z]+`
-)
+// ThisCluster stands for the connection to this cluster, in a message that recommends a command which also works on
+// other Kafka clusters. [Connection.Complete] never guesses the cluster of such a command.
+const ThisCluster = "--bootstrap-server KAGAMI"
+
+// mirrorCommands is a regular expression for the commands that connect to Kagami and take a mirror.
+const mirrorCommands = `check|status|failover|switchover|reverse|retire|waive|verify|audit|drill|` +
+	`target (?:add|status|wait|remove)|mirror (?:alter|describe|start|pause|resume|recover|delete)`
 
 var (
-	mentionedCommand = regexp.MustCompile(`\bkagami (?:(` + mirrorCommands + `)|(` + otherCommands + `))\b`)
+	mentionedCommand = regexp.MustCompile(`\bkagami (?:(` + mirrorCommands + `)|quarantine [a-z]+)\b`)
 	firstArgument    = regexp.MustCompile(`^ (-|[A-Z]{2})`)
 	imperative       = regexp.MustCompile(`\b[Rr]un:? $`)
 )
 
 // Complete adds the connection and, unless it is empty, the mirror to the commands in a message, so that they work as
 // printed. The nodes that write the messages do not know how their reader connects. A command without arguments is only
-// a name and stays as it is, unless the message says to run it.
+// a name and stays as it is, unless the message says to run it. So does one that is not specific to Kagami, unless it
+// names [ThisCluster].
 func (c Connection) Complete(message, mirror string) string {
+	message = strings.ReplaceAll(message, ThisCluster, c.LongOptions())
 	var b strings.Builder
 	for {
 		at := mentionedCommand.FindStringSubmatchIndex(message)
@@ -66,9 +74,6 @@ func (c Connection) Complete(message, mirror string) string {
 		connected := strings.Contains(arguments, " -b ") || strings.Contains(arguments, " --bootstrap-server ")
 		if !connected && (firstArgument.MatchString(rest) || imperative.MatchString(before)) {
 			options := c.options()
-			if strings.HasSuffix(command, "kafka-configs") { // Kafka's tools have no short options
-				options[0] = "--bootstrap-server"
-			}
 			if takesMirror := at[2] >= 0; takesMirror && mirror != "" && !strings.Contains(arguments, " --mirror ") {
 				options = append(options, "--mirror", mirror)
 			}

@@ -311,8 +311,10 @@ func ExactPatterns(topics []string) (patterns []string) {
 }
 
 // CommandLine returns the line that runs a kagami command, with its arguments quoted for a shell.
-func CommandLine(command string, args ...string) string {
-	words := []string{"kagami", command}
+func CommandLine(command string, args ...string) string { return shellWords("kagami "+command, args) }
+
+func shellWords(start string, args []string) string {
+	words := []string{start}
 	for _, arg := range args {
 		if needsQuotes(arg) {
 			arg = escape.Shell(arg)

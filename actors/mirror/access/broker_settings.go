@@ -252,8 +252,8 @@ func (j *judgement) autoCreation() []protection.Finding {
 		return !config.BrokerValues(j.image.BrokerConfig(n.ID), j.static).Bool(config.AutoCreateTopics)
 	}
 	off := slices.ContainsFunc(j.image.Nodes(), isOff)
-	fix := "Create such topics in advance, or run: kagami kafka-configs --alter --entity-type brokers " +
-		"--entity-default --add-config " + config.AutoCreateTopics + "=true. " +
+	fix := "Create such topics in advance, or run: kagami kafka-configs " + protection.ThisCluster +
+		" --alter --entity-type brokers --entity-default --add-config " + config.AutoCreateTopics + "=true. " +
 		"That needs no restart, and creates no name that a mirror still selects."
 	if j.standby.target != nil {
 		off = !j.node.Bool(config.AutoCreateTopics)

@@ -222,7 +222,7 @@ func (j *judgement) denialFindings() (findings []protection.Finding, harmful []m
 
 // describeDenial returns the finding about the denials that equal acl but for their resource names.
 func (j *judgement) describeDenial(acl messages.ACL, names []string, effect denialEffect) protection.Finding {
-	remove := "run: kagami acl remove"
+	remove := "run: kagami acl remove " + protection.ThisCluster
 	if j.standby.target != nil {
 		remove = "run on the target: kafka-acls.sh --remove"
 	}

@@ -40,7 +40,7 @@ func (s *Sync) findStandby(image *metadata.Image, mirror string) standby {
 		name:       "this cluster",
 		where:      "here",
 		nodes:      "node",
-		aclCommand: "run on this cluster: kagami acl add",
+		aclCommand: "run: kagami acl add " + protection.ThisCluster,
 	}
 }
 

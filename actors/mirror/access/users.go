@@ -188,7 +188,7 @@ func (j *judgement) userFindings() []protection.Finding {
 		out = append(out, userFinding(protection.Finding{
 			Kind: protection.KindUsersMissing,
 			Risk: true,
-			Fix:  "Create a user with: kagami user create NAME. " + notNeededFix,
+			Fix:  "Create a user with: kagami user create " + protection.ThisCluster + " NAME. " + notNeededFix,
 		}, missing[advice],
 			"SCRAM users with ACLs on the topics do not exist here, so they could not log in after a failover",
 			advice)...)
