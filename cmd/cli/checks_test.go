@@ -223,8 +223,7 @@ func TestEachSituationHasOneNextStep(t *testing.T) {
 		a.start()
 		await(protection.SourceIsBack, "the source is back.",
 			"kagami mirror create -b "+a.address+" --mirror back --source "+b.address+"\n")
-		require.Regexp(t, `(?s)kagami mirror create .*no longer need protection, retire them:\n +kagami retire`,
-			b.kagami(exitFailed, "", "status"), "the way back comes first")
+		require.NotContains(t, b.kagami(exitFailed, "", "status"), "kagami retire")
 		a.createMirrorOf(b)
 		b.awaitStatus(exitFailed, "kagami mirror start -b "+a.address+" --mirror m --topics t\n")
 		a.mustRunTool("--start --topics t --wait")

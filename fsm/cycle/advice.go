@@ -163,12 +163,13 @@ var advice = slices.Concat(urgentAdvice, []Advice{
 	{from(OnKagami).with(SourceDown), Due, none, none},
 	{from(OnKagami).with(OneWay).without(Planned), Due, retire, none},
 	{from(OnKagami).with(KagamiSource | Untouched).without(Planned | Rewound), Due, failBack, undo},
-	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, retire},
+	// Here and below, retiring the topics would hide that both clusters accept writes.
+	{from(OnKagami).with(KagamiSource).without(Planned), Due, failBack, none},
 	{from(FailingBack), Due, Step{SwitchBack, ClientsPaused, "Stop the applications here, and move them back"}, none},
 	{from(FailedBack), Due, Step{Start, Always, "Mirror the topics again"}, retire},
 	{from(OnKagami).with(Untouched).without(Planned | Rewound), Due, reverse, undo},
 	{from(OnKagami).with(SourceInUse).without(Planned | Rewound), Due, reverse, restart},
-	{from(OnKagami).without(Planned), Due, reverse, retire},
+	{from(OnKagami).without(Planned), Due, reverse, none},
 	{from(OnKagami).with(Reversed).without(OneWay), Due, reverse, none},
 
 	{from(Fed, Mirrored).with(SomeMoved | SourceInUse), Due, moveRest, restart},

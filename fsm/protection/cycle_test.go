@@ -82,7 +82,7 @@ func TestFixOfAStoppedTopicComesFromTheCycle(t *testing.T) {
 	}
 	report.AddFixes("a:1")
 	fix := Connection{Bootstrap: "b:1"}.Complete(report.Findings[0].Fix, "m")
-	require.Contains(t, fix, "kagami reverse -b b:1 --mirror m\n")
+	require.Regexp(t, "kagami reverse -b b:1 --mirror m$", fix)
 }
 
 // advise returns the situation of a report as one line. Each topic has one partition.
