@@ -184,6 +184,9 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	report.Return = &ReturnReport{Notes: r.Notes}
+	if idle.ends == nil && s.quiet > 0 {
+		report.Return.Notes = append(report.Return.Notes, uncheckedCommits)
+	}
 	if !writableAt.IsZero() {
 		report.Return.PausedMillis = new(s.clock.Now().Sub(writableAt).Milliseconds())
 	}
@@ -195,6 +198,10 @@ func (s *returnSwitchover) run(ctx context.Context) (*Report, error) {
 	}
 	return report, s.checkLateCommits(ctx, idle)
 }
+
+// uncheckedCommits replaces the result of [returnSwitchover.checkLateCommits] in a repeated run.
+const uncheckedCommits = "an earlier run has waited for the clients, so this one cannot tell whether a group has " +
+	"committed since; if an application has reported a rejected write, check its offsets, because it may skip that job"
 
 // checkLateCommits fails if groups have committed since the clients were found idle. No wait for their results is long
 // enough for every application. idle is empty if an earlier run has waited for the clients.

@@ -118,6 +118,8 @@ func TestSwitchoverFollowsAReturnUntilItHasFinished(t *testing.T) {
 			if tc.wantErr == "" {
 				require.NoError(t, err, tc.states)
 				require.Equal(t, tc.pausedMillis, report.Return.PausedMillis, tc.states)
+				hasWaited := strings.Contains(tc.states, "ready")
+				require.Equal(t, !hasWaited, slices.Contains(report.Return.Notes, uncheckedCommits), tc.states)
 			} else {
 				require.ErrorContains(t, err, tc.wantErr, tc.states)
 			}
