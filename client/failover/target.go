@@ -185,11 +185,15 @@ func (op *operation) findPromoted(m client.MirrorStatus) []string {
 // findMoving returns the topics of after that their stop moves to the mirror's target.
 func (op *operation) findMoving(ctx context.Context, before, after client.MirrorStatus) []string {
 	target := cmp.Or(after.Target, before.Target)
-	if op.ToKagami || (target == nil && after.Situation.Name != protection.StatusUnknown) {
+	// A return or an earlier target may have taken topics to the same cluster.
+	topics := slices.DeleteFunc(topicNames(after), func(topic string) bool {
+		return before.Cycle[topic].State == cycle.Elsewhere || before.Cycle[topic].HasReturned()
+	})
+	if len(topics) == 0 || op.ToKagami || (target == nil && after.Situation.Name != protection.StatusUnknown) {
 		return nil
 	}
-	listed, _ := op.dst.ListMirrorTopics(ctx, topicNames(after))
-	return slices.DeleteFunc(topicNames(after), func(topic string) bool {
+	listed, _ := op.dst.ListMirrorTopics(ctx, topics)
+	return slices.DeleteFunc(topics, func(topic string) bool {
 		t, known := listed[topic]
 		if !known { // a failover needs no DESCRIBE_CONFIGS
 			return !before.Target.Fed() && !after.Target.Fed()

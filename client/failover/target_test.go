@@ -57,3 +57,12 @@ func TestSwitchoverDoesNotStopAfterOneFailedLogin(t *testing.T) {
 	m := client.MirrorStatus{Target: &protection.Target{Phase: messages.TargetFeeding, Doubt: "a login has failed"}}
 	require.Equal(t, []string{"a login has failed"}, standbyBlockers(m))
 }
+
+func TestFailoverDoesNotWaitForATopicThatAnEarlierMoveTookToTheTarget(t *testing.T) {
+	for _, state := range []cycle.State{cycle.Elsewhere, cycle.Returned, cycle.Relocated} {
+		m := client.MirrorStatus{Topics: []client.TopicStatus{{Name: "t"}}}
+		m.Target = stuckTarget()
+		m.Cycle = cycle.Positions{"t": {State: state}}
+		require.Empty(t, new(operation).findMoving(t.Context(), m, m), state)
+	}
+}
