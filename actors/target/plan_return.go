@@ -187,11 +187,10 @@ func (p *planner) checkReturn(ctx context.Context, topics []*metadata.Topic) {
 	isExcluded := excludedBy(m)
 	for _, t := range topics {
 		if isExcluded(t) {
-			found.Unmirrored = append(found.Unmirrored, t.Name)
-		} else {
-			found.MirrorsBack = toSource
+			found.Excluded = append(found.Excluded, t.Name)
 		}
 	}
+	found.MirrorsBack = toSource
 
 	if toSource && !p.isRehearsal() {
 		p.findDeleted(m)

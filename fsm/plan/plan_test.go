@@ -157,7 +157,7 @@ var cases = []struct {
 	{"left out on purpose", returning, "note left-out", selection(Selection{Unselected: names})},
 	{"aborted and forgotten", returning, "risk left-locked", selection(Selection{Forgotten: names})},
 	{"aborted and resumed", returning, "note copied-again", selection(Selection{Resumed: names})},
-	{"not mirrored back", returning, "note left-out", selection(Selection{Unmirrored: names})},
+	{"not mirrored back", returning, "refusal not-ready", selection(Selection{Excluded: names})},
 	{"mirrored from another cluster", returning, "note left-out", selection(Selection{MirrorsBack: true})},
 
 	{"all retired", reverse, "refusal no-topics", func(s *Survey) { s.Reversal.Moved = nil }},

@@ -20,10 +20,8 @@ type Selection struct {
 	// Recreated has those of Unselected that the mirror would select on its source, which is the target. Absent has
 	// such topics of the target that this cluster lacks.
 	Recreated, Absent []string
-	// Unmirrored has the planned topics that are not mirrored from the target afterwards. MirrorsBack means that
-	// others are, and that the target has the source's address or ID.
-	Unmirrored  []string
-	MirrorsBack bool
+	Excluded          []string // the planned topics that the mirror excludes
+	MirrorsBack       bool     // the target has the source's address or ID
 	// Resumed and Forgotten have the topics that an aborted return to AbortedTarget may have left locked. This
 	// return includes only the former.
 	Resumed, Forgotten []string
@@ -54,8 +52,8 @@ func (j *judge) selection() {
 		"copied again; do not restore them if the quarantine has some")
 	j.addTopics(KindLeftLocked, s.Forgotten, "the aborted return may have left these topics locked on "+s.AbortedTarget+
 		", and this one does not include them; first save their original configs from kagami target status")
-	j.addTopics(KindLeftOut, s.Unmirrored, "these topics cannot be mirrored from the target afterwards and stay here "+
-		"read-only; a mirror of the target reports them as conflicts until you delete them here")
+	j.addTopics(KindNotReady, s.Excluded, "these topics match "+config.MirrorTopicsExclude+", so they would have no "+
+		"standby after the return; remove that entry with kagami mirror alter, or leave them out of --topics")
 
 	if s.MirrorsBack && j.SourceID != "" && j.SourceID != j.Cluster.ID {
 		j.addf(KindLeftOut, "the target is not the cluster that the mirror was created for, "+

@@ -61,4 +61,5 @@ func TestTopicsThatAreCreatedOnKagamiReturnWithTheOthers(t *testing.T) {
 	w.awaitState("m", "MIRRORING", returned...)
 	w.awaitProtected()
 	require.NoError(t, AwaitEnds(w.ctx, w.a, w.b, returned...))
+	require.Contains(t, w.kagami(1, "reverse", "--yes", "--topics", "k-keep", acceptAnyRisk), "would have no standby")
 }
