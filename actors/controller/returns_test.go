@@ -9,6 +9,7 @@ import (
 	"kagami/fsm/cycle"
 	"kagami/fsm/cycle/locate"
 	"kagami/messages"
+	"kagami/persistence/metadata"
 )
 
 func (f *fixture) startOfReturn(topics ...string) messages.StartTarget {
@@ -236,7 +237,14 @@ func TestMirrorFollowsTheNewClusterOfAReturnOnceNothingDependsOnItsSource(t *tes
 	require.ErrorContains(t, f.run(follow).Err, "topic c is still mirrored")
 
 	f.mustRun(messages.StopMirrorTopics{Mirror: "m", Patterns: []string{"c"}})
+	reversed, err := f.img.Apply(f.img.Offset()+1, []metadata.Record{
+		metadata.MirrorStateRecord("m", metadata.MirrorState{FirstSource: "A"}),
+		metadata.TargetSettingsRecord("m", map[string]string{"bootstrap.servers": "n:1"}),
+	})
+	require.NoError(t, err)
+	f.img = reversed.New
 	f.mustRun(follow)
+	require.Empty(t, f.img.Mirror("m").TargetSettings, "a reversal would feed the source from itself")
 	require.Equal(t, "n:1", f.img.Mirror("m").Configs["bootstrap.servers"])
 	require.Equal(t, "A", f.img.Mirror("m").Configs["mirror.source.cluster.id"])
 	position := locate.Mirror(f.img, "m", nil)["a"]

@@ -207,6 +207,9 @@ func (p *reversalPlanner) followReturn(m *metadata.Mirror, t *metadata.Target, s
 	if settings[config.BootstrapServers] == "" {
 		return fmt.Errorf("%w: the source of mirror %s has changed meanwhile", messages.ErrInvalidRequest, m.Name)
 	}
-	p.leaveSource(m, m.State.FirstSource)
+	p.leaveSource(m, "")
+	if !p.img.Target(m.Name).Runs() { // a later reversal would take these for the settings of another cluster
+		p.addRecords(metadata.TargetSettingsRecord(m.Name, nil))
+	}
 	return p.replaceSource(m, settings, t.ClusterID)
 }
