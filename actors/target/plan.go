@@ -222,18 +222,15 @@ func (p *planner) surveyUsers(missing []string, err error) {
 	}
 }
 
-// isDedicatedByDefault returns the choice that the target had when it was last fed. The source of a return is also
-// dedicated if it has no topics at all, because it has then been rebuilt, and gets the ACLs back that it had.
+// isDedicatedByDefault returns the choice that the target had when it was last fed. It is also dedicated if it has no
+// topics at all, because it then replaces the former source, and gets the ACLs that this had.
 func (p *planner) isDedicatedByDefault(view *kraft.Snapshot) bool {
-	if p.returning != nil {
-		planned := p.plannedReturn()
-		if previous := p.image.Return(p.req.Mirror); previous != nil && !previous.IsFenced() &&
-			previous.ClusterID == planned.ClusterID {
-			return previous.Dedicated
-		}
-		if planned.IsSource(p.image.Mirror(p.req.Mirror)) && len(ownTopics(view, planned)) == 0 {
-			return true
-		}
+	previous := p.image.Return(p.req.Mirror)
+	if p.returning != nil && previous != nil && !previous.IsFenced() && previous.ClusterID == p.Description.ClusterID {
+		return previous.Dedicated
+	}
+	if len(ownTopics(view, &metadata.Target{})) == 0 {
+		return true
 	}
 	dedicated := dedicatedClusters(storedSettings(p.Service, p.req.Mirror), p.image.Target(p.req.Mirror))
 	return slices.Contains(dedicated, p.Description.ClusterID)

@@ -11,6 +11,12 @@ import (
 	"kagami/persistence/metadata"
 )
 
+func TestReversalTakesAClusterWithoutTopicsAsDedicated(t *testing.T) {
+	p := &planner{image: metadata.EmptyImage()}
+	view := &kraft.Snapshot{Topics: map[string]kraft.Topic{messages.ConsumerOffsetsTopic: {}}}
+	require.True(t, p.isDedicatedByDefault(view))
+}
+
 func TestRetiredTopicDoesNotMakeATargetShared(t *testing.T) {
 	applied, err := metadata.EmptyImage().Apply(0, []metadata.Record{
 		&wire.TopicRecord{Name: "test", TopicID: messages.NewTopicID()},
