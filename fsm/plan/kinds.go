@@ -258,8 +258,8 @@ var kindTable = []kindInfo{
 	},
 	{
 		kind: KindKeepsLess, level: Risk,
-		meaning: "A return gives a topic a config with which the target removes records that it keeps now. To keep " +
-			"them, set the target's value on Kagami.",
+		meaning: "A topic gets a config with which the target removes records that it keeps now. To keep them, set " +
+			"the target's value where the applications run.",
 	},
 	{
 		kind: KindNoSpareReplica, level: Note,

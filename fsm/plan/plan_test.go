@@ -192,7 +192,7 @@ var cases = []struct {
 	{"unknown config", plans, "note topic-changes", topic(func(t *Topic) { t.Unsupported = names })},
 	{"other configs", plans, "note topic-changes", topic(func(t *Topic) { t.ConfigChanges = names })},
 	{"kept configs", returning, "note topic-changes", topic(func(t *Topic) { t.KeptConfigs = names })},
-	{"shorter retention", returning, "risk keeps-less", topic(func(t *Topic) {
+	{"shorter retention", plans, "risk keeps-less", topic(func(t *Topic) {
 		t.ConfigChanges = names
 		t.DeletingConfig = "retention.ms"
 	})},

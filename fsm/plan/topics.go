@@ -151,7 +151,7 @@ func (j *judge) topics() {
 func (j *judge) configs(t *Topic) {
 	kind := KindTopicChanges
 	harm := ""
-	if t.DeletingConfig != "" && j.Operation == Return {
+	if t.DeletingConfig != "" {
 		kind = KindKeepsLess
 		harm = "; with that " + t.DeletingConfig + ", the target removes records that it keeps now"
 	}
