@@ -269,7 +269,8 @@ func (l Local) describeExcluded(names []string) []protection.Finding {
 }
 
 const excludedText = "not mirrored, because of an entry in " + messages.MirrorTopicsExcludeConfig + "; to mirror " +
-	"such a topic, delete any earlier copy here, and run kagami mirror start --topics TOPICS"
+	"such a topic, delete any topic of that name here unless it has records that the source lacks, and run " +
+	"kagami mirror start --topics TOPICS"
 
 const leftoverText = "not mirrored, because the source only has the copy of a deleted topic; " +
 	"move that to its quarantine by retiring it there with --quarantine, or see docs/how-to/restore-a-deleted-topic.md"

@@ -222,18 +222,24 @@ func TestTopicOfAnotherMirrorIsReportedWithThatMirror(t *testing.T) {
 }
 
 func TestCopyThatAReturnHasCreatedIsNotToBeExcluded(t *testing.T) {
+	requireAdviceForCopy(t, messages.TargetFeeding, "until kagami reverse has run")
+	requireAdviceForCopy(t, messages.TargetRemoved, "was aborted; repeat kagami reverse")
+}
+
+func requireAdviceForCopy(t *testing.T, phase messages.TargetPhase, advice string) {
+	t.Helper()
 	image := imageOf(t, imageTopic{name: "a", id: idA, epochs: []int32{0}})
 	delta, err := image.Apply(image.Offset()+1, []metadata.Record{
 		metadata.ConfigRecord(messages.ResourceClusterMirror, "m", "mirror.topics.include", new("a")),
 		metadata.TargetRecord(messages.Target{
-			Mirror: "m", ID: "1", Phase: messages.TargetFeeding, Return: &messages.Return{},
+			Mirror: "m", ID: "1", Phase: phase, Return: &messages.Return{},
 			Topics: []messages.TargetTopic{{Name: "a", CreatedAt: image.Topic("a").CreatedAt, TargetID: idB}},
 		}),
 	})
 	require.NoError(t, err)
 	l, err := NewLocal(delta.New, "m")
 	require.NoError(t, err)
-	for id, want := range map[messages.TopicID]string{idB: "kagami reverse", messages.NewTopicID(): "exclude it"} {
+	for id, want := range map[messages.TopicID]string{idB: advice, messages.NewTopicID(): "exclude it"} {
 		listing := &Listing{Topics: byName(newSourceTopic("a", id, 0))}
 		found, _ := l.Findings(listing, check(l, listing, nil, false))
 		require.Len(t, found, 1)

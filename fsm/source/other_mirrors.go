@@ -22,10 +22,9 @@ func (l Local) isCopyByOther(local *metadata.Topic, t sources.Topic) bool {
 	return l.sharesSource(local.Mirror) && local.IsCopyOf(t.ID)
 }
 
-// isCopyByReturn reports whether the mirror's return has created t from local, and is running or has finished.
+// isCopyByReturn reports whether the mirror's return has created t from local.
 func (l Local) isCopyByReturn(local *metadata.Topic, t sources.Topic) bool {
-	back := l.Image.Return(l.Mirror)
-	return (back.Runs() || back.HasReturned(local)) && back.Topic(local).TargetID == t.ID
+	return !t.ID.IsZero() && l.Image.Return(l.Mirror).Topic(local).TargetID == t.ID
 }
 
 // takenNames describes the selected topics of a listing whose names are in use here, with one finding for
@@ -48,7 +47,11 @@ func (l Local) takenName(t sources.Topic) protection.Finding {
 	local := l.Image.Topic(t.Name)
 	f := protection.Finding{Kind: protection.KindConflict, Risk: true}
 	var format string // takes the name of the other mirror
-	switch {
+	switch back := l.Image.Return(l.Mirror); {
+	case l.isCopyByReturn(local, t) && !back.Runs() && !back.HasReturned(local):
+		f.Text = "writable only here, because the return that created a copy on the source was aborted; repeat " +
+			"kagami reverse, or delete that copy on the source"
+		return f
 	case l.isCopyByReturn(local, t):
 		f.Text = "created on the source by a return, and not mirrored from there until kagami reverse has run after " +
 			"the switchover"
