@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"kagami/fsm/protection"
-	"kagami/internal/escape"
 	"kagami/internal/roles"
 	"kagami/messages"
 )
@@ -263,7 +262,7 @@ func (p ReturnAccessPlan) DescribeFences(target string) (risks []protection.Find
 		risks = append(risks, protection.Finding{
 			Kind: protection.KindACLStandbyDenies,
 			Risk: true,
-			Text: text + "; to remove it, run: kafka-acls.sh --bootstrap-server " + escape.Shell(target) +
+			Text: text + "; to remove it, " + protection.RunACLTool(target) +
 				" --remove " + protection.DenialOptions(key, slices.Sorted(slices.Values(names[key]))),
 			GenericText: text,
 		})

@@ -7,6 +7,12 @@ import (
 	"kagami/messages"
 )
 
+// RunACLTool begins the advice to change an ACL on another cluster, whose administrator's login Kagami does not know.
+func RunACLTool(bootstrap string) string {
+	return "run this, with an administrator's --command-config if the cluster needs a login: " +
+		"kafka-acls.sh --bootstrap-server " + escape.Shell(bootstrap)
+}
+
 // DenialOptions returns the options with which kafka-acls.sh and kagami acl select the DENY ACLs that equal acl but for
 // their resource names. They are quoted for a shell.
 func DenialOptions(acl messages.ACL, names []string) string {

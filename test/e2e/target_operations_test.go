@@ -98,10 +98,10 @@ func TestRoundTripDespiteTheStandbysDefaultsAndDenials(t *testing.T) {
 	const risk = "an ACL that only the target has denies what the source allows"
 	toA.awaitOutput(risk, 1, "status")
 	require.Contains(t, toA.kagami(1, "switchover", "--dry-run", "--quiet-period", "0s"), risk)
-	printed := regexp.MustCompile(`kafka-acls.sh (--remove .*')`).FindStringSubmatch(toA.kagami(1, "check"))
+	printed := regexp.MustCompile(`kafka-acls.sh (--bootstrap-server .*')`).FindStringSubmatch(toA.kagami(1, "check"))
 	require.NotNil(t, printed)
 	args := append(strings.Fields(strings.ReplaceAll(printed[1], "'", "")), "--force")
-	removed, err := a.Tool(fix.ctx, kafka.ACLs, args...)
+	removed, err := kafka.Tool(fix.ctx, kafka.ACLs, args...)
 	require.NoError(t, err)
 	require.Zero(t, removed.Code, removed.Stdout+removed.Stderr)
 	toA.awaitProtected()

@@ -222,13 +222,9 @@ func (j *judgement) denialFindings() (findings []protection.Finding, harmful []m
 
 // describeDenial returns the finding about the denials that equal acl but for their resource names.
 func (j *judgement) describeDenial(acl messages.ACL, names []string, effect denialEffect) protection.Finding {
-	remove := "run: kagami acl remove " + protection.ThisCluster
-	if j.standby.target != nil {
-		remove = "run on the target: kafka-acls.sh --remove"
-	}
 	f := protection.Finding{
 		Kind: protection.KindACLStandbyDenies, Risk: effect.likely, Topics: slices.Sorted(maps.Keys(effect.topics)),
-		Fix: "Topics reject writes anyway while they are mirrored. To remove the ACL, " + remove + " " +
+		Fix: "Topics reject writes anyway while they are mirrored. To remove the ACL, " + j.standby.removeACL + " " +
 			protection.DenialOptions(acl, names),
 	}
 	acl.Name = messages.ShortList(names)

@@ -210,7 +210,7 @@ func (j *judgement) lockouts(reported []messages.ACL) []protection.Finding {
 
 // localGrant returns the advice to create an ACL on the standby.
 func (j *judgement) localGrant(flags string) string {
-	fix := "For each application, " + j.standby.aclCommand + " --allow-principal User:NAME " + flags +
+	fix := "For each application, " + j.standby.addACL + " --allow-principal User:NAME " + flags +
 		". The grants of operators and their tools do not count. If only they or super users need the access, " +
 		"waive the risk."
 	if j.configs.Bool(config.MirrorUsersImport) && j.standby.target == nil {

@@ -1,6 +1,8 @@
 package access
 
 import (
+	"cmp"
+
 	"kagami/fsm/protection"
 	"kagami/internal/config"
 	"kagami/internal/roles"
@@ -19,28 +21,32 @@ type standby struct {
 	// The following complete the texts of the findings.
 	name, where string // such as "this cluster" and "here"
 	nodes       string // "node" or "broker"
-	aclCommand  string // where and how to add an ACL
+	// addACL and removeACL say how to do that, up to the options that describe the ACL.
+	addACL, removeACL string
 }
 
 func (s *Sync) findStandby(image *metadata.Image, mirror string) standby {
 	if s.FindTarget != nil {
 		if target, onTarget := s.FindTarget(image, mirror); onTarget {
+			address := cmp.Or(image.Target(mirror), &metadata.Target{}).Address
 			return standby{
-				target:     target,
-				known:      target != nil,
-				name:       "the target",
-				where:      "on the target",
-				nodes:      "broker of the target",
-				aclCommand: "run on the target: kafka-acls.sh --add",
+				target:    target,
+				known:     target != nil,
+				name:      "the target",
+				where:     "on the target",
+				nodes:     "broker of the target",
+				addACL:    protection.RunACLTool(address) + " --add",
+				removeACL: protection.RunACLTool(address) + " --remove",
 			}
 		}
 	}
 	return standby{
-		known:      true,
-		name:       "this cluster",
-		where:      "here",
-		nodes:      "node",
-		aclCommand: "run: kagami acl add " + protection.ThisCluster,
+		known:     true,
+		name:      "this cluster",
+		where:     "here",
+		nodes:     "node",
+		addACL:    "run: kagami acl add " + protection.ThisCluster,
+		removeACL: "run: kagami acl remove " + protection.ThisCluster,
 	}
 }
 
