@@ -355,6 +355,12 @@ func (p *planner) surveyAccess(access feed.Access, changes feed.AccessPlan, ownT
 		Findings:         changes.Findings,
 		OwnGrants:        changes.OwnGrants,
 	}
+	for _, setting := range slices.SortedFunc(maps.Keys(changes.Settings), messages.Setting.Compare) {
+		_, exists := access.There.Settings[setting]
+		if changes.Settings[setting] != nil && (exists || p.returning != nil) {
+			p.Survey.Access.Changed = append(p.Survey.Access.Changed, setting.String())
+		}
+	}
 	for _, w := range changes.Withheld {
 		withheld := plan.Withheld{Item: w.TargetCopy.String(), Reason: w.Reason}
 		p.Survey.Access.Withheld = append(p.Survey.Access.Withheld, withheld)

@@ -105,8 +105,6 @@ func (p *planner) checkReturnedAccess(ctx context.Context) error {
 	for _, setting := range slices.SortedFunc(maps.Keys(changes.Settings), messages.Setting.Compare) {
 		if changes.Settings[setting] == nil {
 			found.Deleted = append(found.Deleted, setting.String())
-		} else {
-			found.Changed = append(found.Changed, setting.String())
 		}
 	}
 	found.HasCopies = t.Dedicated || len(found.Created)+len(found.Changed)+len(found.Withheld) > 0

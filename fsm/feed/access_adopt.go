@@ -18,8 +18,8 @@ func (a Access) adoptedNames() (names []string) {
 	return names
 }
 
-// Adopt returns the ACLs, quotas and group configs of the adopted topics that are equal on both clusters. These follow
-// the source from now on. On a shared target, it omits the items on which otherTopics, the sorted names of the target's
+// Adopt returns the ACLs, quotas and group configs of the adopted topics that both clusters have. These follow the
+// source from now on. On a shared target, it omits the items on which otherTopics, the sorted names of the target's
 // other topics, depend.
 func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	names := a.adoptedNames()
@@ -35,8 +35,7 @@ func (a Access) Adopt(otherTopics []string) (adopted []messages.CopyChange) {
 	others := a.usageOf(otherTopics, a.There.ACLs)
 
 	for _, item := range slices.SortedFunc(maps.Keys(present), messages.TargetCopy.Compare) {
-		value, has := onSource[item]
-		isOnBoth := has && value.Equal(present[item])
+		_, isOnBoth := onSource[item]
 		if !isOnBoth || !a.servesApplications(item) || !ours.serves(item) {
 			continue
 		}

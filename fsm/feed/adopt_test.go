@@ -392,6 +392,23 @@ func TestAdoptedAccessFollowsTheSourceAndOutlastsTheTarget(t *testing.T) {
 	require.ElementsMatch(t, parseACLs(append(shared[1:], "allow leak read topic orders")...), a.There.ACLs)
 }
 
+func TestAdoptedQuotaGetsTheValueOfTheSourceUnlessOtherTopicsDependOnIt(t *testing.T) {
+	acls := []string{"allow etl read topic orders", "allow hr read topic *"}
+	a := accessTo(acls...)
+	a.Adopted = []messages.AdoptedTopic{{Name: "orders"}}
+	a.There.ACLs = parseACLs(acls...)
+	for _, user := range []string{"etl", "hr"} {
+		a.Source.Settings[quotaOf(user)] = messages.SettingValue{Limit: 20}
+		a.There.Settings[quotaOf(user)] = messages.SettingValue{Limit: 10}
+	}
+	for _, c := range a.Adopt([]string{"payroll"}) {
+		a.Copies[c.TargetCopy] = c.State
+	}
+	a.sync()
+	require.Equal(t, messages.SettingValue{Limit: 20}, a.There.Settings[quotaOf("etl")])
+	require.Equal(t, messages.SettingValue{Limit: 10}, a.There.Settings[quotaOf("hr")])
+}
+
 func TestACLsOfKagamiAreNotCopiedUnlessAnApplicationSharesItsUser(t *testing.T) {
 	a := accessTo("allow mirror read topic *", "allow guest read topic *", "allow guest read group *",
 		"allow etl read topic orders", "allow etl read group etl")

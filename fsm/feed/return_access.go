@@ -225,17 +225,17 @@ func (r ReturnAccess) revokedGrants(source []messages.ACL) (revoked []messages.A
 	})
 }
 
-// adopt returns the items of the target that follow this cluster. A reversal adopts those that are equal on both
-// clusters. A return adds those that have been changed or deleted here.
+// adopt returns the items of the target that follow this cluster. A reversal adopts those that both clusters
+// have. A return adds those that have been deleted here.
 func (r ReturnAccess) adopt(a Access, revoked []messages.ACL) map[messages.TargetCopy]messages.CopyState {
 	before := Grants{ACLs: slices.Concat(a.Source.ACLs, revoked), Settings: maps.Clone(a.Source.Settings)}
 	for setting, value := range a.There.Settings {
 		_, isCopy := r.Source.Settings[setting]
-		_, isWanted := a.Source.Settings[setting]
 		_, isLocal := r.Local.Settings[setting]
-		isDeleted := !isCopy && !isLocal && r.isRevoked(messages.TargetCopy{Setting: setting})
-		isOutdated := isCopy && len(r.Mirrored) > 0 // the mirror follows the target, or has stopped to do so
-		if (isWanted && !isOutdated) || isDeleted {
+		switch {
+		case isCopy && len(r.Mirrored) > 0: // the mirror follows the target, or has stopped to do so
+			delete(before.Settings, setting)
+		case !isCopy && !isLocal && r.isRevoked(messages.TargetCopy{Setting: setting}):
 			before.Settings[setting] = value
 		}
 	}

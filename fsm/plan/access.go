@@ -97,15 +97,16 @@ type Access struct {
 
 	HasCopies   bool // the source has ACLs or quotas
 	CreatesACLs bool
+	Changed     []string // the quotas and group configs that get another value on the target
 	Withheld    []Withheld
 	// Findings has what else the status would say about the copies.
 	Findings []protection.Finding
 
 	// The remaining fields apply to a return.
 
-	Created, Deleted, Changed []string // the ACLs and settings that its switchover changes on the target
-	LeavesOpen                bool     // it withholds ACLs that would be the first of their resources
-	Partial                   bool     // other topics are still mirrored from the target
+	Created, Deleted []string // the ACLs and settings that its switchover changes on the target
+	LeavesOpen       bool     // it withholds ACLs that would be the first of their resources
+	Partial          bool     // other topics are still mirrored from the target
 }
 
 // Withheld describes an ACL or a quota that is not copied, and gives the reason as a clause.
@@ -162,13 +163,13 @@ func (j *judge) access() {
 func (j *judge) accessChanges() {
 	list := func(items []string, change string) {
 		if len(items) > 0 {
-			j.addf(KindAccessDiffers, "the switchover %s: %s", change, messages.ListAtMost(items, namesMax))
+			j.addf(KindAccessDiffers, "%s: %s", change, messages.ListAtMost(items, namesMax))
 		}
 	}
 	a := j.Access
-	list(a.Created, "creates these ACLs on the target")
-	list(a.Changed, "gives these quotas and group configs Kagami's values on the target")
-	list(a.Deleted, "deletes these on the target, because they were deleted on Kagami")
+	list(a.Created, "the switchover creates these ACLs on the target")
+	list(a.Changed, "these quotas and group configs get "+j.origin()+"'s values on the target")
+	list(a.Deleted, "the switchover deletes these on the target, because they were deleted on Kagami")
 	if a.LeavesOpen {
 		j.addf(KindAllowEveryone, "the target seems to allow everyone to use a resource without ACLs, so such "+
 			"resources stay open there, and do not get Kagami's ACLs; if it does not, create those there yourself")
