@@ -120,12 +120,15 @@ func TestUsersAreImportedFromKafka(t *testing.T) {
 	awaitOutput("writable on this cluster", "kagami", "failover", "--yes")
 	require.NoError(t, app.ProduceSync(w.ctx, &kgo.Record{Topic: "orders"}).FirstErr())
 
-	// A return lists the users that Kafka lacks.
+	// A return lists the users of applications that Kafka lacks.
 	_, err = w.b.Admin.AlterUserSCRAMs(w.ctx, nil, []kadm.UpsertSCRAM{password("newcomer", "newcomer-4711")})
 	require.NoError(t, err)
+	require.NoError(t, addACLs(w.ctx, w.b, aclBinding{
+		kmsg.ACLResourceTypeTopic, literal, "orders", "User:newcomer", "*", kmsg.ACLOperationWrite, allow,
+	}))
 	require.NoError(t, addACLs(w.ctx, w.a, aclBinding{
 		kmsg.ACLResourceTypeCluster, literal, "kafka-cluster", principal, "*", kmsg.ACLOperationAll, allow,
 	}))
-	awaitOutput("create them there: newcomer (SCRAM-SHA-512)", "kagami", "reverse", "--dry-run", "--mirror", "m")
+	awaitOutput("create them there: newcomer\n", "kagami", "reverse", "--dry-run", "--mirror", "m")
 	require.NotContains(t, w.node.Process().Log(), "-4711")
 }
