@@ -261,7 +261,12 @@ func (s *sickFixture) checkServesWithout(reasons string, suspects ...int) int {
 	if len(suspects) > 1 {
 		sick = s.awaitSickNode(suspects)
 	}
-	s.startProbe(began, "the failover", func() error { return s.failOver(ctx, sick) })
+	first := sick
+	s.startProbe(began, "the failover", func() error { return s.failOver(ctx, first) })
+	if len(suspects) > 1 { // both ends of a link can yield at once, and one then resumes
+		require.NoError(s.t, s.probes.Wait())
+		sick = s.awaitSickNode(suspects)
+	}
 	s.awaitSickNode([]int{sick})
 	s.t.Logf("node %d was sick after %.1f s", sick, time.Since(began).Seconds())
 	testkit.Await(s.t, "the reports of the sick node", func() error { return s.checkReported(sick, reasons) })
