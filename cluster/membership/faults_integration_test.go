@@ -134,7 +134,12 @@ func TestMembershipDetectsStoppedProcess(t *testing.T) {
 	m := openTestMembership(t, c.Bus(1), func(o *Options) { o.DeadAfter = 3 * time.Second })
 	testkit.Eventually(t, func() bool { return m.IsLive(2) }, "node 2 to be alive")
 	second.Signal(syscall.SIGSTOP)
-	testkit.Eventually(t, func() bool { return !m.IsLive(2) }, "node 2 to time out")
+	// The timeout runs from the last heartbeat that has arrived, which may be long before the stop. Node 2 notices only
+	// a suspension that lasts for a whole timeout.
+	stoppedAt := time.Now()
+	testkit.Eventually(t, func() bool {
+		return !m.IsLive(2) && time.Since(stoppedAt) > 4*time.Second
+	}, "node 2 to time out")
 	second.Signal(syscall.SIGCONT)
 	second.ExpectLine("away")
 	testkit.Eventually(t, func() bool { return m.IsLive(2) }, "node 2 to return")
